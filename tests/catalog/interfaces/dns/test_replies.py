@@ -91,6 +91,7 @@ def counts(data: bytes, *numbers: int) -> bytes:
         (counts(query().to_wire(), 1, 0, 0, 300), Rcode.FORMERR),
         (dns.message.from_text("id 1\nopcode STATUS\n").to_wire(), Rcode.NOTIMP),
     ],
+    ids=["truncated", "no question", "many questions", "many records", "other opcode"],
 )
 def test_an_invalid_message_gets_a_code(data, code):
     """The response has the message's ID, and nothing else."""
