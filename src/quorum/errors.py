@@ -1,7 +1,7 @@
-"""What can go wrong, and what to do about it.
+"""The exceptions of `quorum`, and how to handle each of them.
 
 QuorumError
-├── ProposalError            what became of a proposal
+├── ProposalError            a request did not succeed
 │   ├── NotLeader            not written; ask `leader`
 │   ├── Overloaded           not written; back off, then retry
 │   ├── ChangeRefused        the configuration or leadership was not changed; see `reason`
@@ -12,15 +12,15 @@ QuorumError
 ├── AppliedWithoutResult     applied, and done; only its result cannot be given
 ├── SessionExpired           a client session has ended: nothing more is applied for it
 ├── MachineFailed            the state machine raised: the node stops
-│   └── MachineTooOld        the cluster goes by a version that the machine does not understand
-├── Stopped                  this server has shut down; the text tells the request's fate
+│   └── MachineTooOld        the cluster uses a version that this release does not support
+├── Stopped                  this server has shut down; the text gives the request's outcome
 │   └── ServerRemoved        this server was removed from the cluster; ask another one
 ├── ConfigError              nothing started; correct the setting named
 │   └── AlreadyFounded       the cluster was founded with other members; nothing was changed
-├── ProtocolError            a peer sent what cannot be understood; the connection is closed
+├── ProtocolError            a peer sent invalid data; the connection is closed
 │   └── WrongCluster         a peer of another cluster, or of another protocol version
 └── StorageError             the node stops; what was acknowledged is on the other disks
-    ├── SnapshotFailed       one snapshot was not saved; the server goes on with what it has
+    ├── SnapshotFailed       one snapshot was not saved; the server continues
     ├── CorruptJournal       damage that no crash explains; nothing was changed
     └── WrongDirectory       the directory belongs to another server or cluster; not touched
 """
@@ -33,7 +33,7 @@ class QuorumError(Exception):
 
 
 class ProposalError(QuorumError):
-    """What became of a proposal, a read or a change that did not succeed."""
+    """A proposal, a read or a membership change did not succeed."""
 
 
 class NotLeader(ProposalError):
@@ -56,7 +56,7 @@ class NotLeader(ProposalError):
 
 
 class Overloaded(ProposalError):
-    """Too much waits for a majority or in a queue. Nothing was written; back off and retry."""
+    """Too many requests are uncommitted or queued. Nothing was written; back off and retry."""
 
 
 class ChangeRefused(ProposalError):
@@ -64,7 +64,7 @@ class ChangeRefused(ProposalError):
 
 
 class Superseded(ProposalError):
-    """Another leader's entry took the place of this one: it never happens. Safe to retry."""
+    """Another leader's entry replaced this one, so it will never be applied. Retrying is safe."""
 
 
 class Indeterminate(ProposalError):
@@ -88,21 +88,21 @@ class Unavailable(ProposalError):
 
 
 class CommandFailed(QuorumError):
-    """The machine answered the command with an error; it did so on every replica alike."""
+    """The state machine answered the command with an error, on every replica."""
 
 
 class AppliedWithoutResult(QuorumError):
-    """The command was applied, once, on every replica; its result is too large, or cannot travel.
+    """The command was applied once, but its result is too large or cannot be serialized.
 
-    Do not ask for it again: read from the state what came of it.
+    Do not retry it; read its effect from the state.
     """
 
 
 class SessionExpired(QuorumError):
-    """The session has ended: nothing it asks for is applied any more. Open another one.
+    """The session has ended, and its commands are no longer applied. Open a new one.
 
-    `never_happened` says that the command which got this was not applied, earlier or later; without
-    that an earlier try may have been, so read the state before it is asked for again.
+    If `never_happened` is True, the command was not applied and never will be. Otherwise an earlier
+    attempt may have been applied, so read the state before you retry.
     """
 
     def __init__(self, message: str, *, never_happened: bool = False) -> None:
@@ -111,14 +111,14 @@ class SessionExpired(QuorumError):
 
 
 class MachineFailed(QuorumError):
-    """The state machine broke its promise. This server stops: mend the machine, then restart."""
+    """The state machine raised or broke its contract. The server stops: fix it, then restart."""
 
 
 class MachineTooOld(MachineFailed):
-    """The cluster has gone on to a version of commands that this server's machine does not know.
+    """The cluster uses a version that this server's state machine does not support.
 
-    Nothing was applied by wrong rules, and what is stored is sound. Install the newer release, then
-    restart this server.
+    No command was applied with the wrong version, and the stored data is intact. Install the newer
+    release, then restart this server.
     """
 
 
@@ -131,19 +131,19 @@ class ServerRemoved(Stopped):
 
 
 class ConfigError(QuorumError):
-    """A setting makes no sense; nothing was started. The text names it and its range."""
+    """A setting is invalid; nothing was started. The text names it and its range."""
 
 
 class AlreadyFounded(ConfigError):
-    """A bootstrap was asked for where there is a state that began otherwise. It was not touched.
+    """The data directory was already bootstrapped with other members. It was not changed.
 
-    A cluster is founded once. Leave the members out, or give those of the founding, and use
+    A cluster is bootstrapped only once. Omit the members or give the original ones, and use
     `Server.change_members`.
     """
 
 
 class ProtocolError(QuorumError):
-    """A peer sent what cannot be understood. The connection is closed; our state is untouched."""
+    """A peer sent invalid data. The connection is closed; our state is untouched."""
 
 
 class WrongCluster(ProtocolError):
@@ -151,7 +151,7 @@ class WrongCluster(ProtocolError):
 
 
 class StorageError(QuorumError):
-    """The disk failed us. This server acknowledges nothing more: mend the disk, then restart."""
+    """A disk operation failed. The server acknowledges nothing more: repair it, then restart."""
 
 
 class SnapshotFailed(StorageError):
@@ -166,17 +166,17 @@ class CorruptJournal(StorageError):
 
     To replace it run `python -m quorum.replace DIRECTORY`, which sets the directory aside; then
     start a server under a new name, which gets everything from the others, and tell the leader
-    (`Server.replace_member`). The fields are for programs; the text says all of it.
+    (`Server.replace_member`). The message contains all fields.
     """
 
     file: str = ""
     """The damaged file's name."""
     offset: int = 0
-    """The byte in it at which the damage shows."""
+    """The byte offset of the damage in the file."""
     what: str = ""
-    """What is wrong there."""
+    """A description of the damage."""
     intact: int | None = None
-    """Index of the last entry before the damage, as far as one can tell; None: one cannot."""
+    """The index of the last intact entry, or None if it is unknown."""
 
 
 class WrongDirectory(StorageError):

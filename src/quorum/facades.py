@@ -1,4 +1,4 @@
-"""What the facades of `quorum.aio` and `quorum.blocking` have in common.
+"""Base classes of the wrappers in `quorum.aio` and `quorum.blocking`.
 
 The properties here need no call into the trio thread: each of them reads one value that is replaced
 as a whole, which any thread may do.

@@ -1,4 +1,4 @@
-"""Answers for load balancers, orchestrators and people that ask whether a server is healthy.
+"""Readiness checks for load balancers, orchestrators and operators.
 
 Any web framework can serve the two usual endpoints::
 
@@ -27,7 +27,7 @@ BEHIND_MAX = 1_000
 
 @frozen
 class Readiness:
-    """Whether a server can answer now, and the facts behind that."""
+    """The result of a readiness check."""
 
     ready: bool
     why: str

@@ -132,7 +132,7 @@ def look(directory: Path, *, each_record: bool = False) -> list[str]:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command; see the module's text."""
+    """Run the command; see the module's docstring."""
     parser = ArgumentParser(
         prog="python -m quorum.inspect",
         description=__doc__,

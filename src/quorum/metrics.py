@@ -36,31 +36,31 @@ __all__ = ["ServerCollector", "exported"]
 GAUGES = {
     "term": "The newest term that the server has seen.",
     "commit": "Index of the last entry known to be committed.",
-    "cluster_commit": "The highest commit index heard of; `applied` is behind by the difference.",
+    "cluster_commit": "The highest commit index that a leader has reported.",
     "applied": "Index of the last entry that the machine has applied.",
     "first_index": "Index of the first entry in the log.",
     "last_index": "Index of the last entry in the log.",
-    "snapshot_index": "Index of the last entry that the snapshot in force covers.",
+    "snapshot_index": "Index of the last entry that the current snapshot covers.",
     "durable": "Index of the last entry that is on the disk.",
-    "members_index": "Index of the configuration in force.",
+    "members_index": "Index of the current configuration.",
     "version": "Version of the machine by which commands are applied.",
     "uncommitted_bytes": "Payload bytes in a leader's log that no majority has yet.",
 }
 """Fields of `Statistics` that are exposed as they are, with their help."""
 
 COUNTERS = {
-    "turns": "Turns of the driver's loop.",
+    "turns": "Iterations of the driver's loop.",
     "messages_received": "Messages from other servers.",
     "messages_sent": "Messages for other servers, some of which may have been dropped.",
-    "writes": "Writes ordered from the storage.",
+    "writes": "Writes submitted to the storage.",
     "entries_written": "Entries in these writes.",
-    "entries_applied": "Entries that were ordered to be applied.",
-    "snapshots_taken": "Snapshots of the machine here that were saved.",
-    "snapshots_not_saved": "Snapshots of the machine here that could not be saved.",
+    "entries_applied": "Entries submitted to the state machine.",
+    "snapshots_taken": "Local snapshots that were saved.",
+    "snapshots_not_saved": "Local snapshots that could not be saved.",
     "snapshots_received": "Snapshots that came from a leader and were saved.",
     "snapshots_sent": "Snapshots that a follower has confirmed.",
     "snapshots_failed": "Transfers of snapshots that failed; they are tried again.",
-    "leader_changes": "Leaders that were announced and were not the one before.",
+    "leader_changes": "Leader changes seen by this server.",
 }
 """Fields of `Counters`, with their help."""
 
@@ -99,7 +99,9 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     yield _gauge(
         "has_leader", "Whether a leader is known: 1 or 0.", server, statistics.leader is not None
     )
-    yield _gauge("voters", "Voters in force.", server, len(statistics.members.voters))
+    yield _gauge(
+        "voters", "Voters in the current configuration.", server, len(statistics.members.voters)
+    )
     text = "Voters that do not answer this server; 0 for a follower with a leader."
     yield _gauge("silent_voters", text, server, len(statistics.silent))
     role = GaugeMetricFamily("quorum_role", "1 for the server's role.", labels=("server", "role"))

@@ -1,10 +1,10 @@
-"""Go on with one server when a majority is lost for good: `python -m quorum.recover DIRECTORY ...`.
+"""Recover from the permanent loss of a majority: `python -m quorum.recover DIRECTORY ...`.
 
-Raft cannot do this, by design: without a majority of the old configuration nobody can know what
-was committed. So this is an unsafe operation, for the case that the disks of a majority will never
-come back. It takes the directory of ONE surviving server, which must not run, and appends a new
-configuration to the end of its log, in a term that none of the old servers will reach. When the
-server starts again it goes by that configuration, and all that is in its log counts as committed.
+Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
+what was committed. So this is an unsafe operation, for the case that the disks of a majority will
+never come back. It takes the directory of ONE surviving server, which must not run, and appends a
+new configuration to the end of its log, in a term that none of the old servers will reach. When the
+server starts again it uses that configuration, and all that is in its log counts as committed.
 
     1. Stop all servers that are left. Run this on each of them, with --members and its own name,
        without --yes: it changes nothing, and tells where the log ends. Choose the one whose last
@@ -17,8 +17,8 @@ server starts again it goes by that configuration, and all that is in its log co
 Without --yes nothing is changed. With it the directory is copied first, to
 DIRECTORY.before-recovery.
 
-The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 if the command makes
-no sense.
+The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
+arguments.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ TERM_LEAP = 1 << 20
 
 @frozen
 class Plan:
-    """What was found in the directory of a survivor, and what is to become of it."""
+    """The state of a surviving server's directory, and the planned change."""
 
     layout: Layout
     found: Recovered
@@ -59,7 +59,7 @@ class Plan:
 
     @property
     def last_index(self) -> Index:
-        """Where the survivor's log ends."""
+        """The last index of the survivor's log."""
         return self.found.entries.last
 
     @property
@@ -70,7 +70,7 @@ class Plan:
 
     @property
     def order(self) -> Persist:
-        """What is to be written: the new configuration, in a new term, voted for by nobody else."""
+        """The write that appends the new configuration in a new term."""
         entries, term = self.found.entries, self.found.term + TERM_LEAP
         stamp = entries.stamps[-1] if entries else self.found.mark.stamp
         payload = self.after.to_bytes()
@@ -79,13 +79,13 @@ class Plan:
 
     @property
     def backup(self) -> Path:
-        """Where the directory is copied to."""
+        """The path of the directory's backup."""
         directory = self.layout.directory.resolve()
         return directory.with_name(f"{directory.name}.before-recovery")
 
 
 def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
-    """See what there is and whether the operation makes sense; changes nothing.
+    """Read the directory and plan the recovery, without changing anything.
 
     Raise StorageError if a server runs here, the journal is damaged, or the members leave it out.
     """
@@ -121,7 +121,7 @@ def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
 
 
 def describe(plan: Plan) -> Iterator[str]:
-    """Lines of text: what is there, what will be, and what is lost or may be."""
+    """Yield lines that describe the current state, the plan and the possible data loss."""
     last = plan.last_index
     kept = f"everything up to entry {last}" if last else "nothing: its log is empty"
     others = tuple(name for name in plan.before.everyone if name != plan.layout.node)
@@ -155,7 +155,7 @@ def perform(plan: Plan, *, disk: Disk) -> None:
         shutil.copytree(plan.layout.directory, unfinished)
         unfinished.rename(plan.backup)
     finally:
-        shutil.rmtree(unfinished, ignore_errors=True)  # of a full disk, say: it is no copy
+        shutil.rmtree(unfinished, ignore_errors=True)  # an incomplete copy is useless
     files = JournalFiles(plan.layout, Outline(), disk)
     found, _ = files.load()
     try:
@@ -167,7 +167,7 @@ def perform(plan: Plan, *, disk: Disk) -> None:
 
 
 def _owner(directory: Path, disk: Disk) -> Opening:
-    """Whose journal it is, by its first segment."""
+    """Return the first segment's opening record, which names the journal's owner."""
     segment = next(read_segments(disk, directory))
     record = read_record(segment.data, 0)
     opening = parse(segment.name, record) if record is not None else None
@@ -209,7 +209,7 @@ def _members(text: str) -> Members:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command; see the module's text."""
+    """Run the command; see the module's docstring."""
     parser = ArgumentParser(
         prog="python -m quorum.recover",
         description=__doc__,
@@ -223,7 +223,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="NAME[=HOST:PORT],...",
         help="the voters of the new configuration: best the survivor alone",
     )
-    parser.add_argument("--yes", action="store_true", help="do it; without this, only tell")
+    parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="make the change; without this option it is only described",
+    )
     options = parser.parse_args(arguments)
     write = sys.stdout.write
     disk = RealDisk()

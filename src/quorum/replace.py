@@ -1,12 +1,10 @@
 """Let a new server take the place of a damaged one: `python -m quorum.replace DIRECTORY`.
 
-A journal with damage elsewhere than in its torn end has lost something that was promised: entries
-that the server acknowledged, or a term or vote. The others still count on both, under its name. If
-it came back with less it could elect a leader that lacks what is committed, or vote twice in a
-term. It cannot tell what is missing, so it cannot know either when it has everything again: an old
-vote may still be on its way. So it never comes back. Its place is taken by a server of another
-name, which begins with nothing, has promised nothing to anybody, and gets everything from the
-others as a learner, before it becomes a voter.
+A journal that is damaged before its last write has lost acknowledged entries, a term or a vote. The
+other servers still rely on them. If the server returned without them, it could elect a leader that
+lacks committed entries, or vote twice in a term. It cannot know what is missing, so the damaged
+journal is never used again. A server with a new name and an empty directory replaces it. That
+server catches up as a learner before it becomes a voter.
 
     1. Run this on the damaged server's directory, without --yes: it changes nothing, and tells what
        is wrong. A directory that is sound is left alone, whatever the options.
@@ -19,8 +17,8 @@ others as a learner, before it becomes a voter.
 
 A majority of sound servers must be up for step 4. If there is none, see `quorum.recover`.
 
-The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 if the command makes
-no sense.
+The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
+arguments.
 """
 
 from __future__ import annotations
@@ -42,22 +40,22 @@ from quorum.storage.replay import Outline
 
 @frozen
 class Damage:
-    """What was found in the directory of a server that does not start."""
+    """The damage in the directory of a server that does not start."""
 
     directory: Path
     owner: Opening | None
-    """Whose it is; None if nothing in it says so."""
+    """The record that names the directory's owner; None if none is readable."""
     error: CorruptJournal
 
     @property
     def aside(self) -> Path:
-        """Where the directory goes."""
+        """The path to which the directory is moved."""
         directory = self.directory.resolve()
         return directory.with_name(f"{directory.name}.damaged")
 
 
 def examine(directory: Path, *, disk: Disk) -> Damage:
-    """See what is wrong; changes nothing. StorageError if nothing is, or a server runs here."""
+    """Find the damage, read-only. Raise StorageError if there is none or a server is running."""
     names = disk.names(directory)
     if not any(name.startswith(("journal-", "snapshot-")) for name in names):
         raise StorageError(f"{directory} has no journal: it is not a server's data directory")
@@ -79,10 +77,10 @@ def examine(directory: Path, *, disk: Disk) -> Damage:
 
 
 def describe(damage: Damage) -> Iterator[str]:
-    """Lines of text: what is wrong, what is lost, and what is to be done."""
+    """Yield lines that describe the damage, the lost data and the next steps."""
     owner, error = damage.owner, damage.error
     if owner is None:
-        yield "Nothing readable says whose directory this is."
+        yield "The owner of this directory cannot be determined."
     else:
         yield f"Server {owner.node!r} of cluster {owner.cluster!r}."
     yield f"{error.file} is damaged at byte {error.offset}: {error.what}."
@@ -106,7 +104,7 @@ def perform(damage: Damage) -> None:
 
 
 def _owner(directory: Path, disk: Disk) -> Opening | None:
-    """Whose journal it is, by any segment whose opening can be read."""
+    """Return any readable opening record, which names the journal's owner."""
     for segment in read_segments(disk, directory):
         record = read_record(segment.data, 0)
         try:
@@ -119,7 +117,7 @@ def _owner(directory: Path, disk: Disk) -> Opening | None:
 
 
 def _damage(directory: Path, owner: Opening | None, disk: Disk) -> CorruptJournal | None:
-    """What keeps a server from starting here, or from giving its snapshot away."""
+    """Return the damage that prevents the server from starting or from sending its snapshot."""
     node, cluster = (owner.node, owner.cluster) if owner is not None else ("", "")
     files = JournalFiles(Layout(directory, node, cluster), Outline(), disk)
     try:
@@ -130,14 +128,18 @@ def _damage(directory: Path, owner: Opening | None, disk: Disk) -> CorruptJourna
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """The command; see the module's text."""
+    """Run the command; see the module's docstring."""
     parser = ArgumentParser(
         prog="python -m quorum.replace",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
     )
     parser.add_argument("directory", type=Path, help="the data directory of the damaged server")
-    parser.add_argument("--yes", action="store_true", help="do it; without this, only tell")
+    parser.add_argument(
+        "--yes",
+        action="store_true",
+        help="make the change; without this option it is only described",
+    )
     options = parser.parse_args(arguments)
     write = sys.stdout.write
     try:
@@ -151,7 +153,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (QuorumError, OSError) as error:
         write(f"refused: {error}\n")
         return 1
-    write(f"\nDone: {damage.aside} is what it was, {options.directory} is empty.\n")
+    write(f"\nDone: {damage.aside} has the old data, {options.directory} is empty.\n")
     return 0
 
 

@@ -143,7 +143,7 @@ def load_settings(
     `table` names the table of the file that has them, if it is your application's file.
 
     Raises:
-        ConfigError: a setting is missing, unknown, or makes no sense. The text names the source,
+        ConfigError: a setting is missing, unknown, or is invalid. The text names the source,
             the setting, and what is allowed.
 
     """

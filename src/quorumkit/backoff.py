@@ -1,4 +1,4 @@
-"""Pauses between the attempts at something that failed."""
+"""Exponential backoff with jitter."""
 
 from __future__ import annotations
 

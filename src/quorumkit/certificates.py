@@ -14,7 +14,7 @@ __all__ = ["Certificates"]
 FilePath: TypeAlias = str | PathLike[str]
 
 HANDSHAKE_ROUNDS = 2
-"""How often both ends send what they can; TLS 1.3 needs one round trip."""
+"""The number of exchanges in the in-memory handshake; TLS 1.3 needs one round trip."""
 
 
 class Certificates:

@@ -1,4 +1,4 @@
-"""Log records for people and programs: a sentence, and its parts as attributes."""
+"""Structured logging: each record has a message, and its fields as attributes."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ def read(
     tables: Container[str],
     error: type[Exception],
 ) -> tuple[dict[str, Any], str]:
-    """Return what a file and the variables that begin with `prefix` say, and the sources' names.
+    """Return the settings from a file and from variables with `prefix`, and the sources' names.
 
     Variables override the file. `PREFIX_RAFT_HEARTBEAT` is `heartbeat` in the table `raft`.
     Raises `error`, the caller's own class, if the file cannot be used.
@@ -78,7 +78,7 @@ def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
 
 
 def _value(text: str) -> Any:
-    """Return the number or truth value that a text is, or else the text."""
+    """Parse a string as a number or a boolean if possible; otherwise return it unchanged."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:

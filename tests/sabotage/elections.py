@@ -245,13 +245,13 @@ def campaigns_once(patch):
 @broken(Named("tests/quorum/core/test_replication.py::test_a_leader_of_the_past_learns_the_term"))
 def old_leader_not_corrected(patch):
     """Drops messages of older terms in silence: whoever is ahead in term never gets back in."""
-    correct = Raft._correct
+    correct = Raft._reject_stale
 
     def sabotaged(raft, sender, message):
         if not isinstance(message, AppendEntries):
             correct(raft, sender, message)
 
-    patch.setattr(Raft, "_correct", sabotaged)
+    patch.setattr(Raft, "_reject_stale", sabotaged)
 
 
 @broken(Named(TESTS + "test_a_question_before_the_vote_changes_nothing"))

@@ -96,7 +96,7 @@ def configuration_kept(patch):
 def in_force_when_committed(patch):
     """Goes by a configuration only when it is committed, not as soon as it is in the log."""
     states = {}
-    hear = Raft._hear
+    hear = Raft._handle
 
     def sabotaged(raft, event):
         states[id(raft._state.log)] = raft._state
@@ -108,7 +108,7 @@ def in_force_when_committed(patch):
         known = [pair for pair in log._members if pair[0] <= commit]
         return (known or log._members[:1])[-1]
 
-    patch.setattr(Raft, "_hear", sabotaged)
+    patch.setattr(Raft, "_handle", sabotaged)
     patch.setattr(Log, "members", property(lambda log: newest(log)[1]))
     patch.setattr(Log, "members_index", property(lambda log: newest(log)[0]))
 

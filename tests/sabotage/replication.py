@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import evolve
 
 from quorum.core import forwarding, majority, replication
-from quorum.core.durability import Gate
+from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Persist
 from quorum.core.log import Log
 from quorum.core.majority import reached
@@ -35,7 +35,7 @@ def acknowledged_too_early(patch):
 @broken(Seeds("Commit|" + LOGS, {"faults": CRASHES, "steps": 800}))
 def stale_write_trusted(patch):
     """A write that was overtaken by a truncation still counts when it completes."""
-    patch.setattr(Gate, "truncated", lambda _gate, _start: None)
+    patch.setattr(DurabilityGate, "truncated", lambda _gate, _start: None)
 
 
 @broken(Seeds("Commit"), Orders("Commit", 2, 8))
@@ -266,7 +266,7 @@ def forwarded_twice(patch):
     handle = forwarding.on_forward
 
     def sabotaged(state, sender, message):
-        state.taken_up.clear()
+        state.seen_forwards.clear()
         handle(state, sender, message)
 
     patch.setattr(forwarding, "on_forward", sabotaged)

@@ -1,11 +1,12 @@
-"""Replicated things that most applications need: small classes for `quorum.open_replica`.
+"""Ready-made replicated data structures for `quorum.open_replica`.
 
     async with open_replica("n1", Dict[str, int](), storage=storage, links=links) as prices:
         await prices.do(Dict.put, "pear", 5)
         await prices.read(Dict.get, "pear")
 
-Several share a log as fields of one class; `replica.part(lambda app: app.prices)` is one of them.
-Every command happens exactly once. Keys and values are what the annotation says, `Dict[str, Job]`.
+To share one log, make them fields of one class, and select one with `replica.part(lambda app:
+app.prices)`. Every command is applied exactly once. The annotation gives the types of keys and
+values, as in `Dict[str, Job]`.
 """
 
 from quorum.batteries.containers import Counter, Dict, Queue, Set, wait_item

@@ -1,4 +1,4 @@
-"""A counter, a dict, a set and a queue: what they hold is in the order in which it came."""
+"""A replicated counter, dict, set and queue. The containers keep insertion order."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ V = TypeVar("V")
 
 @define
 class Counter:
-    """A number to add to."""
+    """A replicated integer counter."""
 
     total: int = 0
 
@@ -32,7 +32,7 @@ class Counter:
 
 @define(slots=False)
 class Dict(Generic[K, V]):
-    """Values by key."""
+    """A replicated dictionary."""
 
     items: dict[K, V] = field(factory=dict)
 
@@ -43,12 +43,12 @@ class Dict(Generic[K, V]):
 
     @command
     def update(self, items: dict[K, V]) -> None:
-        """Set many at once: nobody sees some of them without the others."""
+        """Set several keys atomically."""
         self.items.update(items)
 
     @command
     def replace(self, key: K, old: V | None, new: V) -> bool:
-        """Set a value if it is `old` (None: if there is none); return whether it was."""
+        """Compare and set: store the value if the key has `old` (None: absent); True if stored."""
         if self.items.get(key) != old:
             return False
         self.items[key] = new
@@ -72,7 +72,7 @@ class Dict(Generic[K, V]):
 
 @define(slots=False)
 class Set(Generic[V]):
-    """Items, each once."""
+    """A replicated set."""
 
     items: dict[V, None] = field(factory=dict)
     """A dict, since the order of a set differs from server to server."""
@@ -100,7 +100,10 @@ class Set(Generic[V]):
 
 @define(slots=False)
 class Queue(Generic[V]):
-    """Items, first in, first out. Whoever takes one has it alone, and loses it if it fails then."""
+    """A replicated FIFO queue.
+
+    Delivery is at most once: an item is lost if its consumer crashes after taking it.
+    """
 
     items: deque[V] = field(factory=deque)
 
@@ -112,7 +115,7 @@ class Queue(Generic[V]):
 
     @command
     def take(self, count: int = 1) -> list[V]:
-        """Remove the first items, up to so many; return them."""
+        """Remove and return a limited number of items from the front."""
         return [self.items.popleft() for _ in range(min(count, len(self.items)))]
 
     def __len__(self) -> int:

@@ -1,16 +1,16 @@
-"""A lock with a lease, and leadership made of it.
+"""A distributed lock with a lease and fencing tokens, and leader election based on it.
 
 async with hold(lock) as token: ...        # this block alone, once
 await lead(lock, work)                     # work(token), whenever it is our turn
 async with hold(locks, name="pump"): ...   # one of many locks, by name
 
-**The lease** is why a holder that has died does not keep the lock for ever: it lasts for some
-seconds of cluster time, and is renewed while the block runs. A holder that could not renew it in
-time must think that it is over: its block is cancelled, a little before anybody else can have the
-lock. That is only as good as the clocks, and cancelling stops no thread and no request on its way.
+**The lease** frees the lock when its holder crashes. It lasts for some seconds of cluster time, and
+is renewed while the block runs. If the holder cannot renew it in time, its block is cancelled
+shortly before another client can acquire the lock. This depends on the clocks, and cancellation
+stops neither threads nor requests in flight.
 
-**The token** is what makes it safe: a number that rises with each holder. Send it with whatever the
-lock protects, and let the receiver refuse a token that is lower than one that it has seen.
+**The fencing token** makes the lock safe. It increases with each holder. Send it with each request
+to the protected resource, which must reject tokens below the highest one it has seen.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from quorum import NOW, Moment, QuorumError, Replica, Unavailable, command
 from quorum.log import tell
 
 LEASE: Final = 15.0
-"""Seconds that a lock outlives a holder that has died."""
+"""Seconds until the lock of a crashed holder expires."""
 
 TRUSTED: Final = 0.9
 """The part of a lease that a holder relies on: clocks may differ by a tenth."""
 
-PATIENCE: Final = 0.05
-"""Seconds to wait beyond another's lease: the cluster clock counts in steps."""
+EXPIRY_MARGIN: Final = 0.05
+"""Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
 
 RELEASE_SECONDS: Final = 1.0
-"""How long leaving the block may take for the sake of giving the lock back."""
+"""Timeout in seconds for releasing the lock at the end of the block."""
 
 
 class LeaseLost(QuorumError):
@@ -46,12 +46,12 @@ class LeaseLost(QuorumError):
 
 @define
 class Lock:
-    """At most one holder at a time."""
+    """A replicated lock with at most one holder at a time."""
 
     token: int = 0
-    """Of the holder; 0: nobody has it."""
+    """The holder's fencing token; 0 if the lock is free."""
     holder: str = ""
-    """What it calls itself, for people."""
+    """The holder's name, for display."""
     until: float = 0.0
     """End of the lease, in cluster time."""
 
@@ -59,7 +59,7 @@ class Lock:
     def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
         """Take the lock if it is free, or its lease has ended.
 
-        Return the token and 0; or 0, and the seconds after which the present lease ends.
+        Return `(token, 0)` on success, or else `(0, seconds until the current lease expires)`.
         """
         if self.token and at.time < self.until:
             return 0, self.until - at.time
@@ -68,7 +68,7 @@ class Lock:
 
     @command
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
-        """Let the lease last for so many seconds from now; return whether the lock was ours."""
+        """Extend the lease, counting from now; return False if the token does not hold the lock."""
         if token != self.token:
             return False
         self.until = at.time + lease
@@ -76,20 +76,20 @@ class Lock:
 
     @command
     def release(self, token: int) -> bool:
-        """Give the lock back; return whether it was ours."""
+        """Release the lock; return False if the token does not hold it."""
         if token != self.token:
             return False
         self.token, self.holder, self.until = 0, "", 0.0
         return True
 
     def is_free(self) -> bool:
-        """Whether nobody has it; a lease that has ended does not show here."""
+        """Return True if the lock has no holder. An expired lease still counts as held."""
         return not self.token
 
 
 @define
 class Locks:
-    """Locks by name, made as they are asked for. One that was given back takes no room."""
+    """Named locks, which are created on demand and deleted on release."""
 
     held: dict[str, Lock] = field(factory=dict)
 
@@ -97,7 +97,7 @@ class Locks:
     def acquire(self, name: str, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
         """See `Lock.acquire`."""
         for over in [each for each, lock in self.held.items() if lock.until <= at.time]:
-            del self.held[over]  # its holder has died
+            del self.held[over]  # its lease has expired
         return self.held.setdefault(name, Lock()).acquire(holder, lease, at)
 
     @command
@@ -118,8 +118,8 @@ class Locks:
         return name not in self.held
 
 
-class _Asked:
-    """The lock that is meant: the object itself, or the one of this name."""
+class _LockReference:
+    """A reference to a single `Lock`, or to one named lock of `Locks`."""
 
     def __init__(self, lock: Replica[Any], name: str | None) -> None:
         do: Any = _until_answered(lock.do)
@@ -151,23 +151,24 @@ async def hold(
     holder: str = "",
     lease: float = LEASE,
 ) -> AsyncIterator[int]:
-    """Wait for the lock, run the block with its token, and give it back.
+    """Acquire the lock, run the block with the fencing token, and release the lock.
 
-    Whoever is cancelled just as it gets the lock leaves it taken until the lease ends.
+    If the caller is cancelled just as it acquires the lock, the lock stays held until the lease
+    expires.
 
     Args:
-        lock: the replicated lock, or locks.
-        name: which one of `Locks`.
-        holder: what others see of us; by default the server's name.
-        lease: seconds for which others wait if we die; it must outlast an election by far, or the
-            lock is lost with a leader.
+        lock: a replica of `Lock` or `Locks`.
+        name: selects one lock of `Locks`.
+        holder: the holder's name, for display; by default the server's name.
+        lease: seconds until the lock expires if the holder crashes. It must be much longer than an
+            election, or a leader change loses the lock.
 
     Raises:
-        LeaseLost: it could not be renewed in time. The block was cancelled.
-        Stopped: so it was because the server here has stopped.
+        LeaseLost: the lease could not be renewed in time. The block was cancelled.
+        Stopped: the local server has stopped. The block was cancelled.
 
     """
-    one = _Asked(lock, name)
+    one = _LockReference(lock, name)
     token, asked = await _acquire(one, holder or lock.server.id, lease)
     problem: Exception | None = None
     try:
@@ -200,10 +201,10 @@ async def lead(
     holder: str = "",
     lease: float = LEASE,
 ) -> None:
-    """Run `work(token)` while we hold the lock: of all that call this, one at a time does.
+    """Run `work(token)` while holding the lock, so that only one caller runs it at a time.
 
-    It is cancelled when the lease is lost, and begun again when it is our turn again. When it
-    returns, or raises, so does this, and another one leads.
+    `work` is cancelled when the lease is lost, and restarted when the lock is acquired again. If it
+    returns or raises, this function does the same, and another caller takes over.
     """
     while True:
         try:
@@ -214,24 +215,24 @@ async def lead(
             tell(WARNING, "lease_lost", "%(error)s", error=str(lost))
 
 
-async def _acquire(lock: _Asked, holder: str, lease: float) -> tuple[int, float]:
+async def _acquire(lock: _LockReference, holder: str, lease: float) -> tuple[int, float]:
     """Wait until the lock is ours; return the token, and when we asked for it."""
     while True:
         asked = trio.current_time()
         token, left = await lock.acquire(holder, lease)
-        while token and trio.current_time() > asked + lease / 3:  # so old a lease may be over
+        while token and trio.current_time() > asked + lease / 3:  # the lease may have expired
             asked = trio.current_time()
             token = token if await lock.renew(token, lease) else 0
         if token:
             return token, asked
-        with trio.move_on_after(left + PATIENCE):
+        with trio.move_on_after(left + EXPIRY_MARGIN):
             async for free in lock.watch_free():
                 if free:
                     break
 
 
-async def _keep(lock: _Asked, token: int, lease: float, renewed: float) -> QuorumError:
-    """Renew the lease three times as often as needed; return why that is over."""
+async def _keep(lock: _LockReference, token: int, lease: float, renewed: float) -> QuorumError:
+    """Renew the lease three times per period; return the error that ends the renewals."""
     while True:
         await trio.sleep_until(renewed + lease / 3)
         asked = trio.current_time()

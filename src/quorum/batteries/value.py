@@ -1,4 +1,4 @@
-"""A value that all servers know: a setting, with news when it changes.
+"""A single replicated value, such as a setting, that can be watched for changes.
 
 async for limit in replica.watch(Value.get): ...
 """
@@ -31,7 +31,7 @@ class Value(Generic[V]):
 
     @command
     def replace(self, version: int, value: V) -> bool:
-        """Set it if it is still this version; return whether it was."""
+        """Compare and set: store the value if the version still matches; return True if stored."""
         if version != self.version:
             return False
         self.put(value)

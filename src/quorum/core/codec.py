@@ -1,7 +1,7 @@
 """A run of entries as bytes: the same bytes on the wire and in the journal.
 
-A run is packed once, by the leader that appended it; a follower writes the bytes it received. So
-`pack` keeps what it made in `Entries.packed`, and `unpack` keeps what it was given.
+The leader packs a run once, and followers write the bytes that they received. So `pack` and
+`unpack` both cache the bytes in `Entries.packed`.
 
     first u64 · count u32 · term runs u32 · stamp runs u32
     term runs    (value u64, length u32) each: a run of entries nearly always has one term ...
@@ -13,10 +13,9 @@ A run is packed once, by the leader that appended it; a follower writes the byte
 A snapshot's mark is index, term, stamp and members_index, u64 each, the machine's version as u32,
 and then the configuration as `Members.to_bytes` has it. All numbers are little-endian.
 
-`unpack` checks shape, not sense: whether terms may follow one another so is the core's business.
-Every count is checked against the bytes that are there before anything is allocated, so memory
-stays within a small multiple of the input. `benchmarks/wire.py` measures about 0.1 µs an entry
-each way.
+`unpack` checks only the format, not the order of terms. Every count is checked against the input's
+length before anything is allocated, so memory stays within a small multiple of the input.
+`benchmarks/wire.py` measures about 0.1 µs an entry each way.
 """
 
 from __future__ import annotations
@@ -27,22 +26,22 @@ from itertools import accumulate, chain, groupby, pairwise, repeat
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 
 ENTRIES_MAX = 1 << 20
-"""Entries in one run; far above any `Config.entries_max`, and a bound on what `unpack` makes."""
+"""The limit on entries in one run. It is far above any `Config.entries_max`."""
 
 MEMBERS_BYTES_MAX = 1 << 16
-"""Bytes of a configuration: some hundreds of servers with their addresses."""
+"""The size limit of a configuration, enough for hundreds of servers with their addresses."""
 
 _HEADER = struct.Struct("<QIII")
 _MARK = struct.Struct("<QQQQI")
 MARK_BYTES_MAX = MEMBERS_BYTES_MAX + _MARK.size
-"""Bytes of a snapshot's mark."""
+"""The size limit of a snapshot's mark."""
 
 _RUN = struct.Struct("<QI")
 _KINDS = bytes(Kind)
 
 
 def pack(entries: Entries) -> bytes:
-    """The run as bytes, kept in `entries.packed`; ValueError if a number does not fit its field."""
+    """Encode a run and cache it in `entries.packed`; raise ValueError if a field overflows."""
     if entries.packed is None:
         try:
             entries.packed = _pack(entries)
@@ -52,10 +51,10 @@ def pack(entries: Entries) -> bytes:
 
 
 def unpack(data: bytes) -> Entries:
-    """The run that `pack` made these bytes of; ValueError if they are anything else."""
+    """Decode the output of `pack`; raise ValueError for any other input."""
     size = len(data)
     if size < _HEADER.size:
-        raise ValueError(f"a packed run has a header of {_HEADER.size} bytes, here are {size}")
+        raise ValueError(f"a packed run has a header of {_HEADER.size} bytes, got {size}")
     first, count, term_runs, stamp_runs = _HEADER.unpack_from(data)
     if count > ENTRIES_MAX or first == 0:
         raise ValueError(f"a run of {count} entries from index {first} is out of bounds")
@@ -93,9 +92,9 @@ def pack_mark(mark: SnapshotMark) -> bytes:
 
 
 def unpack_mark(data: bytes) -> SnapshotMark:
-    """The mark that `pack_mark` made these bytes of; ValueError if they are anything else."""
+    """Decode the output of `pack_mark`; raise ValueError for any other input."""
     if len(data) < _MARK.size:
-        raise ValueError(f"a mark has {_MARK.size} bytes and a configuration, here are {len(data)}")
+        raise ValueError(f"a mark has {_MARK.size} bytes and a configuration, got {len(data)}")
     index, term, stamp, members_index, version = _MARK.unpack_from(data)
     if version == 0:
         raise ValueError("the versions of a machine begin at 1")
@@ -104,13 +103,13 @@ def unpack_mark(data: bytes) -> SnapshotMark:
 
 
 def unpack_members(data: bytes) -> Members:
-    """`Members.from_bytes` for bytes that nobody vouches for: ValueError, whatever they are."""
+    """Decode a configuration from untrusted bytes; raise ValueError if they are invalid."""
     if len(data) > MEMBERS_BYTES_MAX:
         raise ValueError(f"a configuration of {len(data)} bytes; the limit: {MEMBERS_BYTES_MAX}")
     try:
         return Members.from_bytes(data)
     except RecursionError:
-        raise ValueError("a configuration is not nested like this") from None
+        raise ValueError("the configuration is nested too deeply") from None
 
 
 def _pack(entries: Entries) -> bytes:

@@ -1,14 +1,14 @@
-"""What waits for the disk.
+"""Holds messages back until the state that they depend on is durable.
 
-Figure 2: "Updated on stable storage before responding to RPCs". Nothing in the core waits, so the
-gate holds back what may not be said yet: each `Persist` has a ticket, each held message names the
-ticket that it needs, and `Persisted(ticket)` lets go of all up to it. Tickets are answered in
-order, so one sync answers many.
+Figure 2: "Updated on stable storage before responding to RPCs". The core never blocks. Instead each
+`Persist` has a ticket, each held message names the ticket that it needs, and `Persisted(ticket)`
+releases all messages up to that ticket. Writes complete in order, so one sync can confirm many
+tickets.
 
-The gate also knows how far our own log is durable (`durable`): that, and not the log's end, is what
-a leader counts for itself, what a follower acknowledges, and how far anything is applied. A
-truncation takes back what the tickets still out would have promised: an entry that was replaced
-while its write was under way must not be taken for its successor at the same index.
+This module also tracks the last durable index of the local log (`durable`). A leader counts itself,
+a follower acknowledges, and entries are applied only up to that index. A truncation lowers the
+index that pending writes will confirm. Otherwise the write of a replaced entry would count for the
+new entry at the same index.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from quorum.core.messages import Index
 
 @define
 class _Write:
-    """A `Persist` that the driver has not answered yet."""
+    """A `Persist` that the driver has not confirmed yet."""
 
     ticket: Ticket
     last: Index
-    """Our log is durable up to here once this is answered."""
+    """The log is durable up to this index once the write is confirmed."""
     since: float
 
 
 @define
-class Gate:
-    """Tickets out, and what waits for them."""
+class DurabilityGate:
+    """Tracks pending writes and the messages that wait for them."""
 
     durable: Index
     issued: Ticket = 0
@@ -53,27 +53,27 @@ class Gate:
         return self.issued
 
     def persisted_up_to(self, ticket: Ticket) -> None:
-        """The driver answered this ticket, and with it all before it."""
+        """Mark the write with this ticket, and all earlier ones, as durable."""
         assert self.persisted < ticket <= self.issued, "tickets are answered once, in order"
         self.persisted = ticket
         while self._writes and self._writes[0].ticket <= ticket:
             self.durable = self._writes.popleft().last
 
     def truncated(self, start: Index) -> None:
-        """Entries from `start` on were dropped: no write under way promises them any more."""
+        """Exclude the truncated entries from `start` on from all pending writes."""
         self.durable = min(self.durable, start - 1)
         for write in self._writes:
             write.last = min(write.last, start - 1)
 
     def hold(self, ticket: Ticket, send: Send) -> None:
-        """Keep a message until this ticket is answered."""
+        """Hold a message until the write with this ticket is durable."""
         self._held.append((ticket, send))
 
     def release(self) -> list[Send]:
-        """The messages that may go now.
+        """Remove and return the messages whose writes are durable.
 
-        Tickets need not be in order here: a reply needs the newest write, a request only the newest
-        change of term. The few that are held are looked at one by one.
+        Held messages are not sorted by ticket: a reply needs the newest write, a request only the
+        newest change of term. There are few of them, so a linear scan is enough.
         """
         if not self._held:
             return []
@@ -83,5 +83,5 @@ class Gate:
         return free
 
     def stalled_since(self) -> float:
-        """When the oldest write under way was ordered; `inf` when there is none."""
+        """The start time of the oldest pending write; `inf` if there is none."""
         return self._writes[0].since if self._writes else float("inf")

@@ -1,8 +1,8 @@
-"""Orders a server gives, in the imperative: everything that comes out of `Raft.step`.
+"""Effects: the actions that `Raft.step` asks the driver to perform.
 
-No ordering rules (see `quorum.core.durability`): an effect in the driver's hand may be done at
-once. Only the `Persist`s, the `Send`s to one peer, and the `Apply`, `Restore` and `Snapshot` orders
-keep their order among themselves.
+The driver may perform each effect immediately (see `quorum.core.durability`). It must keep the
+order only within three groups: the `Persist` effects, the `Send` effects for one peer, and the
+`Apply`, `Restore` and `Snapshot` effects.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Role(Enum):
 
 
 class Refusal(Enum):
-    """Why a request was not taken up. Nothing was written, but where it says so."""
+    """The reason why a request was refused. Nothing was written, except possibly with `UNKNOWN`."""
 
     NOT_LEADER = "not leader"
     """Ask the leader; its name comes with the refusal when it is known."""
@@ -34,24 +34,25 @@ class Refusal(Enum):
     OVERLOADED = "overloaded"
     """Too many bytes wait for a majority (`Config.uncommitted_bytes_max`): back off."""
     TRANSFERRING = "leadership is being handed over"
-    """For at most an election timeout: try again."""
+    """A leadership transfer takes at most one election timeout; retry after it."""
     CHANGE_PENDING = "a change of members is under way, or this leader has not committed yet"
-    """Try again when it is done."""
+    """Retry when the pending change is committed."""
     CONFLICT = "the configuration is not the expected one"
-    """Read the configuration, decide again."""
+    """Read the current configuration, then retry if the change is still needed."""
     UNKNOWN = "passed on to the leader, which did not answer"
     """It may have been written: the outcome is unknown."""
     TOO_OLD = "a member's machine does not understand this version, or has not said so yet"
     """Install the newer release on every member and learner first; see `Statistics.versions`."""
     PASSED = "the cluster is at a later version already"
-    """There is no way back."""
+    """A cluster cannot be downgraded."""
     UNFIT = "the server named cannot do this"
-    """E.g. leadership for a server that is not a voter, or a cluster without voters."""
+    """The request is invalid, such as a transfer to a non-voter or a configuration without
+    voters."""
 
 
 @frozen
 class Send:
-    """Send a message to one peer; it may be lost, repeated or overtaken."""
+    """Send a message to one peer; it may be lost, duplicated or reordered."""
 
     to: NodeId
     message: Message
@@ -59,7 +60,7 @@ class Send:
 
 @frozen
 class SendSnapshot:
-    """Stream the newest durable snapshot to a peer that is too far behind, then say `SnapshotSent`.
+    """Stream the newest durable snapshot to a lagging peer, then report `SnapshotSent`.
 
     The message goes first, and is what the receiver's driver reports in `SnapshotArrived`.
     """
@@ -72,7 +73,7 @@ class SendSnapshot:
 
 @frozen
 class Persist:
-    """Make these durable, in this order, as one write; then say `Persisted(ticket)`.
+    """Make this state durable in one atomic write, then report `Persisted(ticket)`.
 
     `term` and `vote` are always the newest. `entries` are appended after whatever is before
     `entries.first`, and replace what was there. `reset` empties the log and starts it after a
@@ -88,14 +89,14 @@ class Persist:
 
 @frozen
 class Apply:
-    """Committed and durable here: apply these entries, then say `Applied(entries.last)`."""
+    """Apply these committed and durable entries, then report `Applied(entries.last)`."""
 
     entries: Entries
 
 
 @frozen
 class Restore:
-    """Replace the state machine by the snapshot at this mark, then say `Applied(mark.index)`."""
+    """Restore the state machine from this snapshot, then report `Applied(mark.index)`."""
 
     mark: SnapshotMark
 
@@ -104,7 +105,7 @@ class Restore:
 class Snapshot:
     """Take a snapshot now: after every `Apply` given so far, before any to come.
 
-    When it is durable, say `Compacted(mark)`.
+    When it is durable, report `Compacted(mark)`.
     """
 
     mark: SnapshotMark
@@ -112,7 +113,7 @@ class Snapshot:
 
 @frozen
 class Trim:
-    """The snapshot at `mark` is in force: older ones and the log before `first` may be deleted."""
+    """The snapshot at `mark` is now current; delete older ones and the log before `first`."""
 
     mark: SnapshotMark
     first: Index
@@ -122,10 +123,10 @@ class Trim:
 
 @frozen
 class Admit:
-    """The request tagged so is in our log from index `first` on, in term `term`; not committed yet.
+    """The tagged request was appended at index `first` in term `term`, but is not committed yet.
 
-    If the entry applied at that index has this term, it was this request; if another term, the
-    request was superseded and never happens.
+    The request succeeded if the entry that is applied at that index has this term. Otherwise it was
+    superseded and will never be applied.
     """
 
     tag: Tag
@@ -135,7 +136,7 @@ class Admit:
 
 @frozen
 class Answer:
-    """The request tagged so may go ahead: the machine is at or past `index`."""
+    """The tagged request may proceed: the state machine has applied at least `index`."""
 
     tag: Tag
     index: Index
@@ -143,7 +144,7 @@ class Answer:
 
 @frozen
 class Refuse:
-    """The request tagged so was not taken up."""
+    """The tagged request was refused."""
 
     tag: Tag
     reason: Refusal
@@ -158,17 +159,17 @@ class Announce:
     term: Term
     leader: NodeId | None
     because: str = ""
-    """For people: why, in a few words."""
+    """A short human-readable reason."""
 
 
 @frozen
 class Report:
-    """Log this line: something that an operator should know."""
+    """Log a message for operators."""
 
     event: str
-    """A name for programs, which stays the same."""
+    """A stable, machine-readable name of the event."""
     text: str
-    """What happened, without the server's name in front."""
+    """The message, without the server's name."""
     warning: bool = True
 
 

@@ -1,12 +1,12 @@
 """Leader election (§5.2, §5.4.1), PreVote (thesis 9.6) and leader stickiness (thesis 4.2.3, 6.2).
 
-A follower that hears nothing for an election timeout first asks around whether it could win
-(PreVote): the question changes nobody's state, so a server that was cut off, or that is no longer
-wanted, disturbs no one. Only with a majority of yeses does it begin a term and campaign. A server
-that hears a living leader ignores candidates, unless the leader itself sent them (TimeoutNow).
+After an election timeout without a leader, a follower first asks the voters whether it could win
+(PreVote). This changes no state, so a partitioned or removed server cannot disrupt the cluster. It
+increments its term and campaigns only if a majority agrees. A server in contact with a leader
+ignores candidates, unless that leader requested the election (TimeoutNow).
 
-A vote is a promise: the term and the vote are on our disk before the reply leaves, and a candidate
-counts its own vote only then (`gate`).
+The term and the vote are durable before the reply is sent, and a candidate counts its own vote only
+then (see `durability`).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ def election_timeout(state: State) -> None:
     """The timer ran out: "increment current term, vote for self, reset timer, send to all"."""
     may_lead = membership.may_lead(state)
     if state.stalled or not (may_lead or state.log.members.is_voter(state.id)):
-        # It cannot lead, so it waits for another leader. The one that it had leads no more: a
-        # server that was removed would else wait for it for ever, and its callers with it.
+        # This server cannot lead, so it only forgets its leader. Otherwise a removed server and its
+        # callers would wait for that leader for ever.
         become_follower(state, state.term, None, "no leader was heard")
         state.restart_election_timer()
         return
@@ -34,11 +34,12 @@ def election_timeout(state: State) -> None:
 
 
 def on_peer_stopped(state: State, peer: NodeId) -> None:
-    """Do not wait for a leader to fall silent whose process has ended.
+    """Start an election early if the leader's process has ended.
 
-    The others hear of it, too, so the voters ask for votes in turn, a heartbeat apart. If we are
-    wrong, those who still hear the leader refuse, and with PreVote nothing has changed. But not
-    with leases: then the leader counts on our ignoring candidates for an election timeout.
+    The other voters notice it too, so they campaign in turn, one heartbeat apart. If the hint is
+    wrong, voters in contact with the leader refuse, and PreVote changes nothing. With leases the
+    hint is ignored, because the leader relies on followers to reject candidates for an election
+    timeout.
     """
     config = state.config
     if peer == state.leader and config.pre_vote and config.lease_drift is None:
@@ -77,7 +78,7 @@ def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
 
 
 def own_vote_durable(state: State) -> None:
-    """The disk has our candidacy: now our vote for ourselves counts."""
+    """Count our own vote, now that it is durable."""
     if state.role is Role.CANDIDATE and state.gate.hard <= state.gate.persisted:
         state.votes[state.id] = True
         _count(state)
@@ -90,7 +91,7 @@ def on_request_vote(state: State, sender: NodeId, request: RequestVote) -> None:
     mine = (state.log.last_term, state.log.last_index)
     up_to_date = (request.last_term, request.last_index) >= mine
     if request.pre_vote:
-        # A yes needs what a vote would need; it changes neither term, vote nor timer.
+        # A pre-vote has the same conditions as a vote, but changes no term, vote or timer.
         granted = (
             request.term > state.term
             and up_to_date
@@ -102,7 +103,8 @@ def on_request_vote(state: State, sender: NodeId, request: RequestVote) -> None:
         return
     # "If a server receives a RequestVote within the minimum election timeout of hearing from a
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
-    # older term than ours, if a third server told us of the newer one; it still counts on us.
+    # older term than ours, if a third server told us of the newer one; its lease still relies on
+    # us.
     promised = state.config.check_quorum and not request.disrupt and _has_leader(state)
     if request.term > state.term:
         if promised:
@@ -129,7 +131,7 @@ def _is_second_bootstrap(state: State, request: RequestVote) -> bool:
 
 
 def _has_leader(state: State) -> bool:
-    """Whether we lead with a majority behind us, or hear somebody who leads."""
+    """Return True if we lead with a majority, or are in contact with a leader."""
     if state.is_leader:
         return state.now - quorum_contact(state) < state.config.election_timeout
     return state.leader_alive
@@ -142,9 +144,9 @@ def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: Ser
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")
         return
     if not state.log.members.counts(sender, server_id):
-        return  # of a disk that has promised nothing, or not for this voter
+        return  # the configuration does not name this server ID for the voter
     asking = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
-    # A yes to PreVote comes in the voter's own term, which may be behind ours.
+    # A granted pre-vote carries the voter's own term, which may be behind ours.
     if asking and (reply.pre_vote or reply.term == state.term):
         state.votes[sender] = reply.granted
         _count(state)
@@ -166,7 +168,7 @@ def _count(state: State) -> None:
 
 
 def on_timeout_now(state: State, sender: NodeId, message: TimeoutNow) -> None:
-    """The leader wants us to take over (thesis 3.10): campaign without asking first."""
+    """Campaign without PreVote, because the leader transfers leadership to us (thesis 3.10)."""
     if (
         message.term == state.term
         and sender == state.leader

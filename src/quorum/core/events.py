@@ -1,4 +1,4 @@
-"""Facts that reach a server, in the past participle: the only way into `Raft.step`."""
+"""Events: the only input of `Raft.step`."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from quorum.core.messages import (
 )
 
 Tag: TypeAlias = int
-"""The driver's name for a request, unique in the life of a server; its answer carries it."""
+"""The driver's ID of a request, unique while the server runs. The answer carries it too."""
 
 Ticket: TypeAlias = int
-"""The core's name for a `Persist`; tickets count up, and answering one answers all before it."""
+"""The sequence number of a `Persist`. Confirming a ticket also confirms all earlier ones."""
 
 
 @frozen
 class Recovered:
-    """What a server remembers when it starts: the durable part of Figure 2's State.
+    """The persistent state of Figure 2, as loaded from storage at startup.
 
     The log may begin before the snapshot's mark (a kept tail) but leaves no gap after it:
     `entries.first <= mark.index + 1`.
@@ -55,7 +55,7 @@ class Received:
 
 @frozen
 class PeerStopped:
-    """The connection to a server broke, and nobody listens there: its process must have ended.
+    """A peer's connection broke and its port is closed, so its process has probably ended.
 
     Only a hint, which may be late or wrong.
     """
@@ -76,9 +76,9 @@ class PartReceived:
 
 @frozen
 class Proposed:
-    """The application wants these commands in the log, all or none, next to each other.
+    """A request to append these commands to the log, consecutively and all or none.
 
-    Answered by `Admit` (with the place they were given) or `Refuse`.
+    Answered by `Admit` (with their log index) or `Refuse`.
     """
 
     tag: Tag
@@ -89,23 +89,23 @@ class Proposed:
 class ReadRequested:
     """The application wants to read the state machine (thesis 6.4).
 
-    Answered by `Answer` once leadership is confirmed and our machine is far enough, or `Refuse`.
+    Answered by `Answer` once leadership is confirmed and the read index is applied, or `Refuse`.
     """
 
     tag: Tag
     lease: bool = False
-    """A leader's lease is proof enough of its leadership (`Config.lease_drift`)."""
+    """If True, a valid lease replaces the round of heartbeats (`Config.lease_drift`)."""
     max_age: float = 0.0
-    """The state may be as of so many seconds ago; 0: it is linearizable."""
+    """The accepted staleness in seconds; 0 requests a linearizable read."""
 
 
 @frozen
 class MembersProposed:
-    """Somebody wants the cluster to consist of these servers (§6).
+    """A request to change the cluster's configuration to these members (§6).
 
-    `outgoing` is not looked at: the way to the new members is found by itself. With `expected`,
-    the change is refused unless the configuration in force has this log index (compare and set).
-    Answered by `Admit` with the index of the joint entry, or by `Refuse`.
+    `outgoing` is ignored: the core derives the joint configuration. With `expected`, the change is
+    refused unless the configuration in force has this log index (compare and set). Answered by
+    `Admit` with the index of the joint entry, or by `Refuse`.
     """
 
     tag: Tag
@@ -115,9 +115,9 @@ class MembersProposed:
 
 @frozen
 class UpgradeProposed:
-    """Somebody wants commands to mean, from now on, what this version of the machine says.
+    """A request to switch the cluster to this version of the state machine.
 
-    Answered by `Admit` with the place of the entry from which it is so, or by `Refuse`.
+    Answered by `Admit` with the index of the version entry, or by `Refuse`.
     """
 
     tag: Tag
@@ -126,7 +126,7 @@ class UpgradeProposed:
 
 @frozen
 class TransferRequested:
-    """Somebody wants this server to lead (thesis 3.10). Answered by `Answer` or `Refuse`."""
+    """A request to transfer leadership to `to` (thesis 3.10). Answered by `Answer` or `Refuse`."""
 
     tag: Tag
     to: NodeId
@@ -148,26 +148,26 @@ class Applied:
 
 @frozen
 class Compacted:
-    """A snapshot of our own machine at this mark is durable; the log before it may go (§7)."""
+    """A local snapshot at this mark is durable, so the log before it can be discarded (§7)."""
 
     mark: SnapshotMark
 
 
 @frozen
 class NotCompacted:
-    """The snapshot of our own machine at this mark was not saved; the next one may be ordered."""
+    """The local snapshot at this mark could not be saved; the core may request another one."""
 
     mark: SnapshotMark
 
 
 @frozen
 class SnapshotRequested:
-    """Order a `Snapshot` of everything applied so far, although none is due yet."""
+    """A request to take a snapshot of everything applied so far, although none is due yet."""
 
 
 @frozen
 class SnapshotArrived:
-    """The leader's snapshot is complete and durable on our disk, but not yet in force (§7)."""
+    """The leader's snapshot is complete and durable on our disk, but not yet installed (§7)."""
 
     sender: NodeId
     term: Term
@@ -178,7 +178,7 @@ class SnapshotArrived:
 
 @frozen
 class SnapshotSent:
-    """The transfer that `SendSnapshot` ordered has ended, well or not."""
+    """The transfer for a `SendSnapshot` effect has succeeded or failed."""
 
     to: NodeId
     mark: SnapshotMark

@@ -13,9 +13,9 @@ from quorum.core.events import Proposed, Tag
 from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
 from quorum.core.state import Asked, State
 
-TAKEN_UP_MAX = 10_000
-"""Requests that a leader remembers, so that one that arrives twice is appended once. A network that
-repeats a message after so many others, within one term, can still have it appended twice."""
+SEEN_FORWARDS_MAX = 10_000
+"""The number of forwarded requests that a leader remembers in order to drop duplicates. A
+duplicate that arrives after more requests than this, in the same term, is appended again."""
 
 
 def forward(state: State, leader: NodeId, event: Proposed) -> None:
@@ -49,11 +49,11 @@ def _send(
 
 def note_received(state: State, sender: NodeId, message: Forward) -> bool:
     """Remember a follower's request; return whether it has arrived before."""
-    if (sender, message.context) in state.taken_up:
+    if (sender, message.context) in state.seen_forwards:
         return True
-    state.taken_up[sender, message.context] = None
-    if len(state.taken_up) > TAKEN_UP_MAX:
-        del state.taken_up[next(iter(state.taken_up))]
+    state.seen_forwards[sender, message.context] = None
+    if len(state.seen_forwards) > SEEN_FORWARDS_MAX:
+        del state.seen_forwards[next(iter(state.seen_forwards))]
     return False
 
 

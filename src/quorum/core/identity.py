@@ -122,9 +122,9 @@ def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -
 def update_server_ids(state: State) -> None:
     """Have the configuration name the disks that answer, one step at a time (rule 3).
 
-    A step needs the one before to be committed. The exception are voters that a joint configuration
-    adds: it cannot be committed before their disks are known, and the majority of the old voters,
-    which it needs as well, guards against two leaders that name different ones.
+    A step needs the one before to be committed. The exceptions are voters that a joint
+    configuration adds: it cannot be committed before their disks are known, and the majority of the
+    old voters, which it needs as well, guards against two leaders that name different ones.
     """
     members = state.log.members
     if not members.cluster_id or state.transfer is not None:

@@ -1,13 +1,13 @@
 """The log of one server, in columns.
 
-Growing by a run costs one `extend` a column, whatever the run's length; cutting out a run to send
-or to write costs one slice a column. An entry costs its payload and about 25 bytes.
+Appending a run costs one `extend` per column, and reading a run one slice per column. An entry
+takes about 25 bytes in addition to its payload.
 
-The log may start late: what a snapshot covers can be dropped (`compact`), and `base_term` remembers
-the term just before the first entry, so that the consistency check of AppendEntries still works
-there. The configuration of the cluster is a function of the log (§6): the newest `Kind.MEMBERS`
-entry in it, committed or not, else the snapshot's. Truncating an entry takes its configuration away
-with it. So is the version of the machine.
+Entries that a snapshot covers can be dropped (`compact`), and `base_term` remembers the term just
+before the first entry, so that the consistency check of AppendEntries still works there. The
+configuration of the cluster is a function of the log (§6): the newest `Kind.MEMBERS` entry in it,
+committed or not, else the snapshot's. Truncating an entry also reverts its configuration. The
+version of the state machine is derived from the log in the same way.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class Log:
     """Entries `first` to `last_index`, and the snapshot that replaces what came before."""
 
     mark: SnapshotMark
-    """The newest snapshot in force; the log has no gap after it."""
+    """The current snapshot; the log has no gap after it."""
     first: Index
     base_term: Term
     """The term of the entry at `first - 1`."""
@@ -37,7 +37,7 @@ class Log:
     _members: list[tuple[Index, Members]]
     """Configurations by index, oldest first; never empty."""
     _versions: list[tuple[Index, int]]
-    """Versions of the machine, likewise."""
+    """Versions of the state machine by index, oldest first."""
 
     def __init__(self, mark: SnapshotMark, entries: Entries, base_term: Term) -> None:
         assert entries.first <= mark.index + 1, "no gap between the snapshot and the log"
@@ -67,12 +67,12 @@ class Log:
 
     @property
     def members_index(self) -> Index:
-        """Where the configuration in force was appended."""
+        """The log index of the current configuration."""
         return self._members[-1][0]
 
     @property
     def members_before(self) -> Members:
-        """The configuration before the one in force; the one in force if this log has but one."""
+        """The previous configuration, or the current one if the log has only one."""
         return self._members[-2:][0][1]
 
     @property
@@ -81,7 +81,7 @@ class Log:
         return self._versions[-1][1]
 
     def version_at(self, index: Index) -> int:
-        """The version by which what follows the entry at `index` is applied."""
+        """Return the state machine version for the entries after `index`."""
         return next(version for at, version in reversed(self._versions) if at <= index)
 
     @property
@@ -93,14 +93,14 @@ class Log:
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
     def term_at(self, index: Index) -> Term | None:
-        """The term of the entry at `index`; None where this log cannot tell."""
+        """Return the term of the entry at `index`, or None if it is outside the log."""
         position = index - self.first
         if position >= 0:
             return self._terms[position] if index <= self.last_index else None
         return self.base_term if position == -1 else None
 
     def mark_at(self, index: Index) -> SnapshotMark:
-        """How a snapshot of everything up to `index` is marked."""
+        """Return the metadata for a snapshot up to `index`."""
         if index == self.mark.index:
             return self.mark
         term = self.term_at(index)
@@ -110,7 +110,7 @@ class Log:
         return SnapshotMark(index, term, stamp, members, at, version)
 
     def append(self, entries: Entries) -> None:
-        """Grow by a run that starts right after the last entry."""
+        """Append a run that starts right after the last entry."""
         assert entries.first == self.last_index + 1, "a run continues the log"
         self._terms.extend(entries.terms)
         self._stamps.extend(entries.stamps)
@@ -154,7 +154,7 @@ class Log:
         return sum(map(len, self._payloads[start - self.first : stop - self.first]))
 
     def fit(self, start: Index, entries_max: int, bytes_max: int) -> Index:
-        """The stop of the longest run from `start` within both limits: at least one entry."""
+        """Return the end of the longest run from `start` within both limits (at least 1 entry)."""
         stop = min(self.last_index + 1, start + entries_max)
         while stop - start > 1 and self.size(start, stop) > bytes_max:
             stop = start + (stop - start) // 2
@@ -180,12 +180,12 @@ class Log:
         what the other log has at that place: a whole term is skipped in one round trip (§5.3).
         """
         if index < self.first:
-            return index  # before what this log still has: it cannot tell
+            return index  # the entry was compacted, so its term is unknown
         stop = min(index, self.last_index) + 1 - self.first
         return self.first - 1 + bisect_right(self._terms, term, 0, stop)
 
     def compact(self, mark: SnapshotMark, keep: int) -> None:
-        """Put a snapshot of our own in force; drop what it covers but the last `keep` entries."""
+        """Adopt a local snapshot, and drop the entries that it covers except the last `keep`."""
         assert self.mark.index < mark.index <= self.last_index, "a snapshot covers our entries"
         first = max(self.first, mark.index + 1 - keep)
         base_term = self.term_at(first - 1)

@@ -1,4 +1,4 @@
-"""Arithmetic of majorities: no state, no messages.
+"""Pure functions that compute quorums.
 
 Every decision in Raft is a question of one kind: what has a majority reached? A log index (commit,
 §5.3), a round (reads, thesis 6.4), a moment (CheckQuorum, thesis 6.2). In a joint configuration a
@@ -18,7 +18,7 @@ Number = TypeVar("Number", int, float)
 def reached(members: Members, values: Mapping[NodeId, Number], absent: Number) -> Number:
     """The highest value that a majority (of both sets, when joint) has reached.
 
-    Who is missing from `values` counts as `absent`. Without voters nobody decides: `absent`.
+    A voter that is missing from `values` counts as `absent`. Without voters the result is `absent`.
     """
     agreed = _reached(members.voters, values, absent)
     if members.outgoing:
@@ -35,7 +35,7 @@ def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, Number], absent: 
 
 
 def won(members: Members, votes: Mapping[NodeId, bool]) -> bool:
-    """Whether the votes cast so far elect (§5.2): counted by voter, so repetition is harmless."""
+    """Return True if a majority has granted its vote (§5.2). Each voter counts once."""
     return bool(members.voters) and all(
         sum(votes.get(voter, False) for voter in voters) > len(voters) // 2
         for voters in (members.voters, members.outgoing)

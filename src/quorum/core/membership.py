@@ -1,14 +1,14 @@
 """Changes of the cluster's members by joint consensus (§6), and of its leader (thesis 3.10).
 
-A configuration is in force as soon as it is in the log, and is a function of the log
+A configuration takes effect as soon as it is in the log, and is a function of the log
 (`Log.members`): truncation rolls it back, a snapshot replaces it. A change of voters goes through
-C_old,new, in which every decision needs both majorities; whoever leads when that is committed
-appends C_new. A leader that is not in C_new leads until C_new is committed, not counting itself,
-then steps down.
+C_old,new, in which every decision needs both majorities; when that is committed, the leader at that
+time appends C_new. A leader that is not in C_new leads until C_new is committed, not counting
+itself, then steps down.
 
 A change is begun only when the one before it is over and the leader has committed an entry of its
 own term (the correction of 2015 to the thesis): two leaders can then never hold configurations
-whose majorities do not meet.
+whose majorities do not overlap.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ Pair: TypeAlias = tuple[NodeId, str]
 
 
 def on_members_proposed(state: State, event: MembersProposed) -> None:
-    """Begin a change of members, or say why not."""
+    """Start a membership change, or refuse it."""
     log = state.log
     if state.leader != state.id:
         payload = event.members.to_bytes()
@@ -88,14 +88,14 @@ def append_members(state: State, members: Members) -> Index:
 
 
 def append_configuration(state: State, members: Members) -> Index:
-    """Append a configuration as it is; it is in force at once."""
+    """Append a configuration unchanged; it takes effect immediately."""
     index = state.append(Kind.MEMBERS, (members.to_bytes(),))
     adjust_peers(state)
     return index
 
 
 def adjust_peers(state: State) -> None:
-    """Replicate to exactly those whom the configuration names."""
+    """Make the set of replication peers match the configuration."""
     members = state.log.members
     ids = dict(members.server_ids)
     state.peers = {
@@ -109,13 +109,13 @@ def adjust_peers(state: State) -> None:
 
 
 def _new_progress(state: State, server_id: ServerId) -> Progress:
-    """What a leader knows of a peer at first: nextIndex is "leader last log index + 1"."""
+    """Return a peer's initial progress: nextIndex is "leader last log index + 1"."""
     last = state.log.last_index
     return Progress(next=last + 1, since=state.round, contact=state.now, server_id=server_id)
 
 
 def leave_joint(state: State) -> None:
-    """C_old,new is committed: append C_new, whoever proposed the change (§6)."""
+    """Append C_new once C_old,new is committed, even if another leader began the change (§6)."""
     log = state.log
     if log.members.joint and state.commit >= max(state.term_start, log.members_index):
         kept = {*log.members.voters, *log.members.learners}
@@ -138,15 +138,15 @@ def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
 
 
 def promote_learners(state: State) -> None:
-    """Make voters of the joining learners that have caught up, by a change like any other.
+    """Promote joining learners that have caught up, by an ordinary membership change.
 
-    But not of one that has fallen silent since: it may take the cluster's majority with it.
+    A learner that no longer answers is skipped, because its promotion could cost the quorum.
     """
     members = state.log.members
     since = state.now - state.config.election_timeout
     if not members.joining or members.joint or state.transfer is not None:
         return
-    # A leader on its way out may be a joining learner itself: the next one will see to it.
+    # An outgoing leader may be a joining learner itself; the next leader promotes it.
     ready = tuple(
         name
         for name, peer in state.peers.items()
@@ -160,7 +160,7 @@ def promote_learners(state: State) -> None:
 def may_lead(state: State) -> bool:
     """Whether this server may stand for election.
 
-    A voter may; and also a server whose removal is not known to be committed: it may be the only
+    Voters may, and so may a server whose removal is not known to be committed: it may be the only
     one whose log is good enough, and "might still be needed until the C_new entry is committed"
     (thesis 4.2.2). It does not count its own vote.
     """
@@ -196,7 +196,7 @@ def is_removed(state: State) -> bool:
 
 
 def on_transfer_requested(state: State, event: TransferRequested) -> None:
-    """Begin to hand over leadership: stop taking proposals until the successor has all of ours."""
+    """Start a leadership transfer, and refuse proposals while the target catches up."""
     if not state.is_leader:
         state.refuse(event.tag, Refusal.NOT_LEADER)
     elif state.transfer is not None:
@@ -225,7 +225,7 @@ def pursue_transfer(state: State) -> None:
 
 
 def settle_transfer(state: State) -> None:
-    """We lead no more: the transfer, if any, has ended."""
+    """Answer a pending leadership transfer after stepping down."""
     if state.transfer is not None:
         transfer, state.transfer = state.transfer, None
         if transfer.sent:

@@ -1,8 +1,8 @@
-"""What servers say to each other: the RPCs of Figure 2 as values, and the columns they carry.
+"""The RPCs of Figure 2 as values, and the log entries and configurations that they carry.
 
-The sender travels on the envelope, not in the message. Nothing here does anything; the rules are
-in `quorum.core`. References are to the Raft paper (Ongaro and Ousterhout, 2014, the extended
-version) by section and figure, and to Ongaro's thesis by chapter.
+The transport identifies the sender. This module has only data; the rules are in `quorum.core`.
+References are to the Raft paper (Ongaro and Ousterhout, 2014, the extended version) by section and
+figure, and to Ongaro's thesis by chapter.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Term: TypeAlias = int
 
 
 class Kind(IntEnum):
-    """What an entry is for; one byte in the `kinds` column."""
+    """The type of an entry; one byte in the `kinds` column."""
 
     COMMAND = 0
     """A command for the state machine."""
@@ -43,8 +43,8 @@ class Kind(IntEnum):
     MEMBERS = 2
     """A configuration of the cluster, active as soon as it is appended (§6)."""
     VERSION = 3
-    """From the next entry on, commands mean what this version of the machine says; the payload is
-    its number in decimal digits (see `quorum.core.versions`)."""
+    """Switches the state machine's version for all later entries. The payload is the version in
+    decimal digits (see `quorum.core.versions`)."""
 
 
 @frozen
@@ -62,7 +62,7 @@ class Entry:
 class Entries:
     """A run of consecutive log entries, as columns.
 
-    Columns make a run of any length cost a few list operations instead of an object an entry.
+    Columns make a run of any length cost a few list operations instead of one object per entry.
     Treat a run as a value: nothing may change its columns once it is built.
     """
 
@@ -110,7 +110,7 @@ VERSION_MAX = (1 << 32) - 1
 
 
 def read_version(payload: bytes) -> int:
-    """The version in the payload of a `Kind.VERSION` entry; ValueError if it is none."""
+    """Parse the payload of a `Kind.VERSION` entry; raise ValueError if it is invalid."""
     version = int(payload) if payload.isdigit() and len(payload) <= 10 else 0
     if not 1 <= version <= VERSION_MAX or payload != b"%d" % version:
         raise ValueError(f"{payload[:20]!r} is not the version of a machine")
@@ -131,8 +131,8 @@ class Members:
 
     Joint consensus is two sets of voters at once: `voters` is C_new, and while the change is under
     way `outgoing` is C_old; a decision then needs a majority of both. `learners` receive the log
-    and count for nothing (thesis 4.2.1); those of them that are `joining` become voters by
-    themselves once they have caught up. Names are sorted, so equal configurations are equal.
+    and do not vote (thesis 4.2.1); those of them that are `joining` become voters by themselves
+    once they have caught up. Names are sorted, so equal configurations are equal.
 
     The leader fills in `cluster_id` and `server_ids` (see `quorum.core.identity`). Leave them out
     when you ask for a change of members. They do not count when configurations are compared, so you
@@ -212,7 +212,7 @@ def _are_strings(value: object) -> bool:
 
 @frozen
 class SnapshotMark:
-    """Where a snapshot stands: it replaces the log up to and including `index` (§7).
+    """A snapshot's metadata. The snapshot replaces the log up to and including `index` (§7).
 
     The mark at index 0 is the beginning of every log: its `members` are the configuration that the
     cluster was bootstrapped with, empty on a server that waits to be added.
@@ -223,9 +223,9 @@ class SnapshotMark:
     stamp: int = 0
     members: Members = field(factory=Members)
     members_index: Index = 0
-    """Where in the log `members` was appended, for compare and set."""
+    """The log index of `members`, for compare and set."""
     version: int = 1
-    """The version of the machine that was in force at `index`."""
+    """The state machine's version at `index`."""
 
 
 @frozen
@@ -250,7 +250,7 @@ class RequestVote:
     last_index: Index
     last_term: Term
     pre_vote: bool = False
-    """A question only ("would you vote for me?"): it changes nobody's state."""
+    """True for a PreVote request, which changes no state."""
     disrupt: bool = False
     """The leader asked for this election (TimeoutNow): answer although a leader is alive."""
 
@@ -275,8 +275,8 @@ class AppendEntries:
     previous_term: Term
     commit: Index
     round: int
-    """Counts the leader's rounds within its term, and comes back in the reply: a reply of a round
-    from before a read was asked for, or from before this peer was added, counts for neither."""
+    """The leader's heartbeat round in its term, echoed in the reply. A reply is ignored for
+    reads that began after its round, and for a peer that was added after it."""
     entries: Entries
     sent: float = 0.0
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
@@ -289,7 +289,7 @@ class AppendReply:
     term: Term
     round: int
     match: Index | None
-    """Up to here the follower's log equals the leader's, durably; None: refused, see the hint."""
+    """The follower's log durably matches the leader's up to this index; None if rejected."""
     hint_index: Index = 0
     """When refused: the highest index at which the logs may still agree."""
     hint_term: Term = 0
@@ -302,7 +302,7 @@ class AppendReply:
 
 @frozen
 class InstallSnapshot:
-    """The leader's word that a snapshot is on its way (§7); its bytes travel beside the core.
+    """Announces a snapshot from the leader (§7). The driver transfers the data.
 
     It doubles as heartbeat of the transfer; the driver delivers the bytes as `SnapshotArrived`.
     """
@@ -325,12 +325,12 @@ class ReadIndex:
 
     term: Term
     context: int
-    """Chosen by the follower, unique in its life; comes back in the answer."""
+    """A request ID that the follower never reuses; the reply echoes it."""
 
 
 @frozen
 class ReadIndexReply:
-    """The leader confirmed its leadership for this read; None: it could not."""
+    """The read index, after the leader has confirmed its leadership; None if it could not."""
 
     term: Term
     context: int
@@ -343,7 +343,7 @@ class Forward:
 
     term: Term
     context: int
-    """Chosen by the follower, unique in its life; comes back in the answer."""
+    """A request ID that the follower never reuses; the reply echoes it."""
     commands: tuple[bytes, ...]
     """The payloads of the entries."""
     kind: Kind = Kind.COMMAND

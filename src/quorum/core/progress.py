@@ -1,4 +1,4 @@
-"""One follower in the leader's eyes: nextIndex and matchIndex of Figure 2, and how to send to it.
+"""The leader's replication state for one follower: nextIndex and matchIndex of Figure 2.
 
     PROBE      we do not know where its log agrees with ours: one message at a time
     REPLICATE  we do: send ahead without waiting (pipelining), up to a window
@@ -18,7 +18,7 @@ from quorum.core.messages import Index, ServerId
 
 
 class Mode(Enum):
-    """How the leader sends to a follower; see the module's text."""
+    """The replication mode of a follower; see the module's docstring."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -27,13 +27,13 @@ class Mode(Enum):
 
 @define
 class Progress:
-    """What the leader knows of one peer."""
+    """The leader's replication state for one peer."""
 
     next: Index
     """The next entry to send (nextIndex)."""
     since: int
-    """The leader's round when this peer was added: replies to earlier rounds are of a former life
-    of the peer, and count for nothing."""
+    """The leader's round when this peer was added. Replies to earlier rounds belong to a
+    previous membership of the peer, and are ignored."""
     contact: float
     """When it last answered, in seconds."""
     match: Index = 0
@@ -46,7 +46,7 @@ class Progress:
     told: int = 0
     """The newest round in which anything was sent to it."""
     commit: Index = 0
-    """The commit index it was last told."""
+    """The commit index that was last sent to it."""
     paused: bool = False
     """PROBE: a message is on its way; the next one waits for the answer or the heartbeat."""
     inflight: deque[tuple[Index, int]] = field(factory=deque)
@@ -55,7 +55,7 @@ class Progress:
     goal: Index = 0
     """A joining learner: where our log ended when its round of catching up began; 0: not begun."""
     goal_set: float = 0.0
-    """When that was."""
+    """The time at which that round began."""
     caught_up: bool = False
     """A joining learner: its last round took less than an election timeout."""
     version: int = 0
@@ -80,7 +80,7 @@ class Progress:
                 return False
 
     def sent(self, last: Index, size: int) -> None:
-        """Entries up to `last` have left, `size` bytes of them."""
+        """Record that `size` bytes of entries up to `last` were sent."""
         if self.mode is Mode.REPLICATE:
             self.next = last + 1
             self.inflight.append((last, size))
@@ -89,7 +89,7 @@ class Progress:
             self.paused = True
 
     def matched(self, match: Index) -> bool:
-        """The peer has everything up to `match`, durably; say whether that is news."""
+        """Record that the peer has stored entries up to `match`; return True if that is new."""
         news = match > self.match
         if news:
             self.match = match
@@ -99,7 +99,7 @@ class Progress:
         if self.mode is Mode.PROBE and match + 1 >= self.next:
             self.mode = Mode.REPLICATE
         elif self.mode is Mode.SNAPSHOT and match >= self.snapshot:
-            # "The snapshot arrived" may get lost; the answer itself is proof enough.
+            # The transfer's receipt may get lost, but this reply proves the installation.
             self.probe(match + 1)
             self.mode = Mode.REPLICATE
         return news

@@ -3,13 +3,13 @@
     effects = raft.step(events, now=...)   # a batch in, a batch out; nothing else changes anything
     raft.deadline                          # call step again at this time at the latest
 
-A step hears all events first, then looks at the clock, then acts once for all that came: one round
-to the followers, one write to the disk. So whatever came in meanwhile shares its cost, and a server
-that was asleep hears what it missed before it acts on a timeout.
+A step first handles all events, then checks the timers, and then emits one round of messages and
+one disk write for the whole batch. So a server that was paused processes the messages that it
+missed before it acts on a timeout.
 
 Reading order, with the paper: `state` (Figure 2's box), `roles`, `election` (§5.2, §5.4.1),
 `replication` (§5.3, §5.4.2), `log`, `membership` (§6), `snapshots` (§7), `reads` (thesis 6.4);
-`versions` (of the machine); and `gate`, which keeps what may only be said once it is durable.
+`versions` (of the machine); and `durability`, which holds messages until the disk has synced.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from quorum.core import (
     snapshots,
     versions,
 )
-from quorum.core.durability import Gate
+from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore, Role
 from quorum.core.events import (
     Applied,
@@ -84,12 +84,12 @@ if TYPE_CHECKING:
     from random import Random
 
 APPLY_AHEAD_MAX = 16_384
-"""Entries handed to the machine and not yet reported as applied."""
+"""The limit on entries that were passed to the state machine but are not applied yet."""
 
 
 @frozen
 class Statistics:
-    """A server at a glance."""
+    """The state of a server, for monitoring and tests."""
 
     id: NodeId
     role: Role
@@ -98,7 +98,7 @@ class Statistics:
     leader: NodeId | None
     commit: Index
     cluster_commit: Index
-    """The highest commit index heard of: a follower that lacks entries knows what it lacks."""
+    """The highest commit index that a leader has reported; it may be beyond the local log."""
     applied: Index
     first_index: Index
     last_index: Index
@@ -110,18 +110,18 @@ class Statistics:
     match: tuple[tuple[NodeId, Index], ...]
     """When leading: how far each follower's log is known to equal ours."""
     contacts: tuple[tuple[NodeId, float], ...]
-    """When leading: when each follower last answered, on the clock that `step` is told."""
+    """When leading: when each follower last answered, on the clock of `step`."""
     lease_end: float
     """When leading with leases (`Config.lease_drift`): until when reads need no messages, on the
     same clock; minus infinity without a lease."""
     uncommitted_bytes: int
     version: int
-    """By which commands are applied: that of the newest entry or snapshot that is committed."""
+    """The state machine version of the newest committed entry or snapshot."""
     versions: tuple[tuple[NodeId, int], ...]
-    """When leading: what each follower's machine understands, as far as it has said so (0: not)."""
+    """When leading: the highest version that each follower supports; 0 if unknown."""
     caught_up: bool
-    """Since this server started, or received a snapshot, its machine has once had all that was
-    committed."""
+    """True once the state machine has caught up with the commit index since the server started
+    or last received a snapshot."""
     removed: bool
     """The other servers have removed this one from the cluster."""
     silent: tuple[NodeId, ...]
@@ -133,7 +133,7 @@ class Statistics:
 
 
 class Raft:
-    """One server of a Raft cluster: pure, deterministic, and yours to drive."""
+    """One server of a Raft cluster, as a deterministic state machine without I/O."""
 
     def __init__(
         self,
@@ -145,7 +145,7 @@ class Raft:
         random: Random,
         machine_version: int = 1,
     ) -> None:
-        """Start as a follower (§5.2) with what was durable.
+        """Start as a follower (§5.2) from the recovered state.
 
         A new cluster starts with the same `recovered.mark.members` on each of its servers; a server
         that is to be added later starts with none. `random` must differ between servers.
@@ -160,7 +160,7 @@ class Raft:
             term=recovered.term,
             vote=recovered.vote,
             log=log,
-            gate=Gate(durable=log.last_index),
+            gate=DurabilityGate(durable=log.last_index),
             machine_version=machine_version,
             identity=Identity(recovered.server_id),
             commit=log.mark.index,
@@ -168,26 +168,26 @@ class Raft:
             applying=log.mark.index,
         )
         if config.lease_drift is not None:
-            state.heard = now  # an earlier life of ours may have granted a lease: let it expire
+            state.heard = now  # a lease granted before a restart must expire first
         if log.mark.index:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
-        """Hear these events, look at the clock, and say what is to be done."""
+        """Handle these events and all expired timers, and return the effects to perform."""
         state = self._state
         state.now = max(state.now, now)
         for event in events:
-            self._hear(event)
-        self._look_at_the_clock()
+            self._handle(event)
+        self._check_timers()
         self._act()
         effects, state.out = state.out, []
         return effects
 
     @property
     def deadline(self) -> float:
-        """When `step` must be called again at the latest, events or none."""
+        """The latest time at which `step` must be called again, even without events."""
         state = self._state
         if state.is_leader:
             deadline = min(state.heartbeat_deadline, state.commit_notice)
@@ -197,10 +197,10 @@ class Raft:
 
     @property
     def identity(self) -> Identity:
-        """What goes with each message that this server sends."""
+        """The server ID and cluster ID that accompany each outgoing message."""
         return self._state.identity
 
-    def _hear(self, event: Event) -> None:
+    def _handle(self, event: Event) -> None:
         state = self._state
         match event:
             case Received():
@@ -254,7 +254,7 @@ class Raft:
                 pass  # the others share the rule on terms
         self._notice_term(sender, message.term)
         if message.term < state.term:
-            self._correct(sender, message)
+            self._reject_stale(sender, message)
             return
         match message:
             case AppendEntries():
@@ -269,7 +269,7 @@ class Raft:
                 if message.kind is Kind.COMMAND:
                     forwarding.on_forward(state, sender, message)
                 else:
-                    self._take_up_change(sender, message)
+                    self._on_forwarded_change(sender, message)
             case ForwardReply():
                 forwarding.on_forward_reply(state, message)
             case TimeoutNow():
@@ -279,7 +279,7 @@ class Raft:
             case _ as never:
                 assert_never(never)
 
-    def _take_up_change(self, sender: NodeId, message: Forward) -> None:
+    def _on_forwarded_change(self, sender: NodeId, message: Forward) -> None:
         """Treat a follower's request like one of our own, and send it the answer."""
         state, (payload,) = self._state, message.commands
         if forwarding.note_received(state, sender, message):
@@ -296,7 +296,7 @@ class Raft:
         forwarding.reply(state, sender, message, answer)
 
     def _notice_term(self, sender: NodeId, term: Term) -> None:
-        """Hear of a newer term (Figure 2, All Servers).
+        """Step down if a message has a newer term (Figure 2, All Servers).
 
         "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to
         follower."
@@ -304,8 +304,8 @@ class Raft:
         if term > self._state.term:
             become_follower(self._state, term, None, f"{sender} is in term {term}")
 
-    def _correct(self, sender: NodeId, message: Message) -> None:
-        """Tell a leader of the past that it is one: "reply false if term < currentTerm"."""
+    def _reject_stale(self, sender: NodeId, message: Message) -> None:
+        """Reject a request of an older term: "reply false if term < currentTerm"."""
         state = self._state
         match message:
             case AppendEntries() | InstallSnapshot():
@@ -316,9 +316,9 @@ class Raft:
                 refusal = Refusal.NOT_LEADER.name
                 state.send(sender, ForwardReply(state.term, message.context, None, refusal))
             case _:
-                pass  # answers to questions of the past need no answer
+                pass  # stale replies are ignored
 
-    def _look_at_the_clock(self) -> None:
+    def _check_timers(self) -> None:
         state = self._state
         if not state.is_leader:
             reads.expire_asked(state)
@@ -333,7 +333,7 @@ class Raft:
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE
 
     def _act(self) -> None:
-        """Everything that this step's events call for, once."""
+        """Emit the effects for all events of this step."""
         state = self._state
         if state.is_leader:
             replication.advance_commit(state)
@@ -344,7 +344,7 @@ class Raft:
                 identity.update_server_ids(state)
             membership.promote_learners(state)
             membership.pursue_transfer(state)
-            reads.take_up_early(state)
+            reads.start_early_reads(state)
             replication.replicate(state)
             reads.confirm(state)
             if membership.is_removed(state):
@@ -355,13 +355,13 @@ class Raft:
             readiness.note_catching_up(state)
         state.announce()
         persist = self._persist()
-        self._post()  # first what leaves at once: our own disk works in parallel (thesis 10.2.1)
+        self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
         if persist is not None:
             state.out.append(persist)
         self._apply()
 
     def _persist(self) -> Persist | None:
-        """One write for all that changed."""
+        """Return one write for all changes of this step."""
         state = self._state
         if not state.hard_changed and state.unsaved is None and state.reset is None:
             return None
@@ -373,10 +373,9 @@ class Raft:
         return persist
 
     def _post(self) -> None:
-        """Send what may be said now, hold what must wait for the disk.
+        """Send this step's messages, except those that must wait for the disk.
 
-        What was written in an older term is not worth sending any more: answers to a leader or
-        candidate of the past, questions of a candidacy that is over.
+        Messages of an older term are dropped, because their leader or election is obsolete.
         """
         state = self._state
         gate = state.gate
@@ -409,7 +408,7 @@ class Raft:
             snapshots.take_if_due(state)
 
     def statistics(self) -> Statistics:
-        """A snapshot for people and for tests."""
+        """Return the current state, for monitoring and tests."""
         state = self._state
         log = state.log
         return Statistics(
@@ -419,7 +418,7 @@ class Raft:
             vote=state.vote,
             leader=state.leader,
             commit=state.commit,
-            cluster_commit=max(state.commit, state.told_commit),
+            cluster_commit=max(state.commit, state.leader_commit),
             applied=state.applied,
             first_index=log.first,
             last_index=log.last_index,

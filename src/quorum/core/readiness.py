@@ -1,4 +1,4 @@
-"""Facts for people and load balancers: whether the state is complete, and which voters answer.
+"""Readiness information: whether the state machine has caught up, and which voters answer.
 
 No rule of Raft depends on them.
 """
@@ -14,19 +14,19 @@ leader asks all voters within two."""
 
 
 def note_catching_up(state: State) -> None:
-    """Find out whether the machine has everything that was committed when we heard of it.
+    """Check whether the state machine has applied the catch-up goal.
 
     The goal is the first commit index that is known to be current, because the log up to it has an
     entry of the present term. Before that, a new leader may not know how much is committed
     (§5.4.2).
     """
     if state.catch_up_goal == 0 and state.log.term_at(state.commit) == state.term:
-        state.catch_up_goal = max(state.commit, state.told_commit)
+        state.catch_up_goal = max(state.commit, state.leader_commit)
     state.caught_up = 0 < state.catch_up_goal <= state.applied
 
 
 def fall_behind(state: State) -> None:
-    """A snapshot is on its way, with entries that we lack: the state is incomplete until then."""
+    """Mark the state as incomplete while a snapshot is being received."""
     state.caught_up, state.catch_up_goal = False, 0
 
 
@@ -40,7 +40,7 @@ def note_vote_reply(state: State, sender: NodeId, reply: VoteReply) -> None:
 
 
 def silent_voters(state: State) -> tuple[NodeId, ...]:
-    """Return the voters that do not answer, as far as we need them: a follower asks nobody."""
+    """Return the voters that do not answer. A follower with a leader reports none."""
     timeout = state.config.election_timeout
     if state.is_leader:
         answers = {name: peer.contact for name, peer in state.peers.items()}

@@ -23,7 +23,7 @@ from quorum.core.state import Asked, Read, State
 
 
 def on_read_requested(state: State, event: ReadRequested) -> None:
-    """One of our own readers wants to read."""
+    """Start a read for a local caller."""
     confirmed_at, index = state.fresh
     within_reach = index <= state.commit or state.leader is not None
     if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
@@ -61,7 +61,7 @@ def _begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
 
 
 def _ask(state: State, leader: NodeId, tag: Tag) -> None:
-    """A follower's reader: all readers of one step share a question."""
+    """Request a read index from the leader. All reads of one step share the request."""
     newest = state.asked.get(state.context)
     if (
         newest is not None
@@ -76,7 +76,7 @@ def _ask(state: State, leader: NodeId, tag: Tag) -> None:
 
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
-    """A follower asks on behalf of its readers."""
+    """Handle a follower's request for a read index."""
     if state.is_leader:
         _begin(state, (sender, message.context))
     else:
@@ -84,7 +84,7 @@ def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
 
 
 def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
-    """The leader answered our question."""
+    """Handle the leader's reply with the read index."""
     asked = state.asked.pop(reply.context, None)
     if asked is None:
         return
@@ -97,8 +97,8 @@ def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
         answer(state)
 
 
-def take_up_early(state: State) -> None:
-    """Step 1 is done: the reads that came too early begin now."""
+def start_early_reads(state: State) -> None:
+    """Start the reads that waited for the first commit of this term (step 1)."""
     if state.early_reads and state.commit >= state.term_start:
         early, state.early_reads = state.early_reads, []
         for asker in early:
@@ -106,7 +106,7 @@ def take_up_early(state: State) -> None:
 
 
 def confirm(state: State) -> None:
-    """Step 3, on the leader, after this step's messages went out: let go of confirmed reads."""
+    """Step 3, on the leader: release the reads whose round a majority has answered."""
     if not state.reads:
         return
     confirmed = confirmed_round(state)
@@ -121,7 +121,7 @@ def confirm(state: State) -> None:
 
 
 def answer(state: State) -> None:
-    """Step 4: let go of reads that the machine has caught up with."""
+    """Step 4: answer the reads whose index has been applied."""
     waiting = state.waiting_reads
     if not waiting:
         return
@@ -134,7 +134,7 @@ def answer(state: State) -> None:
 
 
 def refuse_all(state: State) -> None:
-    """We lead no more: a read that is not confirmed may be out of date."""
+    """Refuse all unconfirmed reads after stepping down, because they could be stale."""
     for read in state.reads:
         if read.asker is not None:
             state.send(read.asker, ReadIndexReply(state.term, read.context, None))
@@ -150,9 +150,9 @@ def refuse_all(state: State) -> None:
 
 
 def forget_asked(state: State) -> None:
-    """The leader that we asked is not our leader any more: its answers may never come.
+    """Refuse the reads that wait for a former leader, whose replies may never arrive.
 
-    Nor may the entries that it told us to wait for, unless we know that they are committed.
+    Reads that wait for an index are refused too, unless it is known to be committed.
     """
     for asked in state.asked.values():
         for tag in asked.tags:
@@ -168,7 +168,7 @@ def forget_asked(state: State) -> None:
 
 
 def expire_asked(state: State) -> None:
-    """Questions that got lost on the way."""
+    """Refuse reads whose ReadIndex request has timed out."""
     late = [context for context, asked in state.asked.items() if asked.deadline <= state.now]
     for context in late:
         for tag in state.asked.pop(context).tags:

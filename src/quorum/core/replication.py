@@ -1,11 +1,11 @@
 """Log replication (§5.3), the commit rule (§5.4.2) and pipelining (thesis 10.2).
 
-The leader's side works at the end of a step, on whatever came in meanwhile: one run to every
-follower whose window has room, before and in parallel with its own disk. It sends ahead without
-waiting for answers; a refusal takes it back to probing, a whole term at a time.
+At the end of each step, the leader sends the new entries to every follower whose window has room,
+in parallel with its own disk write. It does not wait for replies. After a rejection it returns to
+probing, and skips a whole term at a time.
 
-The follower's side obeys Figure 2's "AppendEntries RPC" rule by rule, and answers when what it
-answers for is durable.
+The follower applies the rules of Figure 2's "AppendEntries RPC" in order, and acknowledges entries
+only when they are durable.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ def on_proposed(state: State, event: Proposed) -> None:
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
     """Receiver's side of AppendEntries (Figure 2), for a message of our own term."""
     follow(state, sender)
-    state.told_commit = max(state.told_commit, message.commit)
+    state.leader_commit = max(state.leader_commit, message.commit)
     log, entries = state.log, message.entries
     if entries.first <= state.commit:
-        # What we have committed every later leader has (Leader Completeness): skip it. This also
-        # spares us questions about entries that a snapshot has replaced here.
+        # Every later leader has our committed entries (Leader Completeness), so skip them. This
+        # also avoids looking up entries that were compacted.
         if entries.last < state.commit:
             entries = Entries(state.commit + 1)
         else:
@@ -89,7 +89,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
 
 
 def follow(state: State, leader: NodeId) -> None:
-    """Somebody leads our term: hear it out (§5.2)."""
+    """Follow the leader of the current term (§5.2)."""
     assert not state.is_leader, "Election Safety: at most one leader can be elected in a term"
     if state.leader != leader:
         become_follower(state, state.term, leader, f"{leader} leads")
@@ -118,18 +118,18 @@ def on_append_reply(
         return
     peer.contact, peer.version = state.now, reply.version
     peer.acked = max(peer.acked, reply.round)
-    # A promise counts from a time that has passed, so a later one is not an answer to us.
+    # A valid promise starts in the past, so cap it.
     peer.promise = max(peer.promise, min(reply.promise, state.now + state.config.election_timeout))
     if reply.match is not None:
-        if reply.match <= state.log.last_index:  # more than we have ever sent is not an answer
+        if reply.match <= state.log.last_index:  # ignore an index that we never sent
             peer.matched(reply.match)
             membership.watch_learner(state, sender, peer)
     elif peer.mode is Mode.SNAPSHOT or reply.hint_index < peer.match:
-        pass  # an answer that has been overtaken
+        pass  # a stale, reordered reply
     elif reply.hint_index < peer.next - 1 or peer.next < state.log.first:
         # "If AppendEntries fails because of log inconsistency: decrement nextIndex and retry", by
-        # whole terms: both sides skip what cannot be the same. (Or: what was sent got lost, and is
-        # no longer in our log, so that the heartbeat could not ask about it.)
+        # whole terms: both sides skip entries that cannot match. This also covers lost entries that
+        # were compacted before a heartbeat could detect the loss.
         peer.probe(state.log.last_within(reply.hint_index, reply.hint_term) + 1)
 
 
@@ -156,7 +156,7 @@ def replicate(state: State) -> None:
     notice = state.now >= state.commit_notice
     if state.beat:
         state.heartbeat_deadline = state.now + state.config.heartbeat
-    if not state.beat and not notice and not _anyone_lacks(state):
+    if not state.beat and not notice and not _any_peer_lags(state):
         return
     state.round += 1
     runs: dict[Index, AppendEntries] = {}  # followers in step with each other share a message
@@ -169,7 +169,7 @@ def replicate(state: State) -> None:
         state.commit_notice = float("inf")
 
 
-def _anyone_lacks(state: State) -> bool:
+def _any_peer_lags(state: State) -> bool:
     last, config = state.log.last_index, state.config
     window = config.inflight_max, config.inflight_bytes_max
     return any(peer.next <= last and peer.ready(*window) for peer in state.peers.values())
@@ -204,7 +204,7 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
     """
     previous_term = state.log.term_at(peer.next - 1)
     if previous_term is None:
-        # It lacks what only a snapshot has: ask about the log's beginning, just to be heard.
+        # The peer needs a snapshot. Use the start of the log, only to stay in contact.
         index, previous_term = state.log.first - 1, state.log.base_term
     else:
         index = peer.next - 1
@@ -215,9 +215,9 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
-    """The entries it needs are gone: send the snapshot that replaced them (§7).
+    """Send the snapshot to a peer that needs compacted entries (§7).
 
-    But not to somebody who is silent: heartbeats find out when it is back.
+    An unresponsive peer gets no snapshot until it answers a heartbeat.
     """
     if state.now - peer.contact >= state.config.election_timeout:
         peer.paused = True

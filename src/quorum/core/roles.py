@@ -1,9 +1,9 @@
-"""Who leads: the changes of role in Figure 4, and what a leader gives up when it is one no more.
+"""The transitions between follower, candidate and leader (Figure 4).
 
     follower --times out--> candidate --majority--> leader --higher term, no quorum--> follower
 
-Who may become what is decided elsewhere (`election`, `replication`, `snapshots`); here is only what
-each change means for the state.
+`election`, `replication` and `snapshots` decide when a transition happens. This module updates the
+state for it.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ ANSWER_TIMEOUTS_MAX = 60
 
 
 def become_follower(state: State, term: Term, leader: NodeId | None, because: str) -> None:
-    """Convert to follower (§5.1), of this leader or of nobody yet."""
+    """Convert to follower (§5.1); `leader` is None if it is unknown."""
     assert term >= state.term, "terms never go back"
     if term > state.term:
         state.term = term
         state.vote = None  # in the same term a vote stands, whatever else changes
         state.hard_changed = True
     if state.is_leader:
-        _abdicate(state)
+        _step_down(state)
     if leader != state.leader:
         reads.forget_asked(state)
         forwarding.give_up(state)
@@ -37,14 +37,14 @@ def become_follower(state: State, term: Term, leader: NodeId | None, because: st
     state.because = because
 
 
-def _abdicate(state: State) -> None:
-    """Stop being leader: whatever was promised as leader is settled now."""
+def _step_down(state: State) -> None:
+    """Clear the leader's state, and answer its pending requests."""
     state.leader = None
     reads.refuse_all(state)
     state.founding = False
     membership.settle_transfer(state)
     state.peers = {}
-    state.taken_up.clear()
+    state.seen_forwards.clear()
     state.beat = False
     state.heartbeat_deadline = state.commit_notice = float("inf")
     state.uncommitted_bytes = 0
@@ -52,7 +52,7 @@ def _abdicate(state: State) -> None:
 
 
 def become_leader(state: State) -> None:
-    """Upon election: open the term with a no-op (§8) and tell everybody at once.
+    """Become leader: append a no-op entry (§8) and send it to all peers.
 
     The first leader of a cluster opens it with the configuration instead (`identity.found`).
     """
@@ -79,8 +79,8 @@ def become_leader(state: State) -> None:
 def on_part_received(state: State, peer: NodeId) -> None:
     """Count a part of a large message as contact: heartbeats and answers wait behind it.
 
-    It proves less than an answer does: no round, so neither reads nor leases rely on it. A follower
-    also waits longer for answers of the leader, but not for ever, as they may have been lost.
+    It confirms no round, so neither reads nor leases rely on it. A follower also waits longer for
+    answers of the leader, but not for ever, as they may have been lost.
     """
     if state.is_leader:
         if peer in state.peers:
@@ -102,7 +102,7 @@ def quorum_contact(state: State) -> float:
 
 
 def check_quorum(state: State) -> None:
-    """Step down when a majority is out of reach (thesis 6.2), or when our own disk is."""
+    """Step down if no majority answers (thesis 6.2), or if the local disk has stalled."""
     if state.stalled:
         grace = state.config.disk_grace
         become_follower(state, state.term, None, f"a write is under way for over {grace} s")
@@ -110,6 +110,6 @@ def check_quorum(state: State) -> None:
         state.leader = None if state.founding else state.id
     elif state.config.check_quorum:
         become_follower(state, state.term, None, "no contact with a majority")
-    else:  # it stays leader, but promises nothing: callers must not wait for ever
+    else:  # stay leader, but refuse requests so that callers do not wait for ever
         state.leader, state.because = None, "no contact with a majority"
         reads.refuse_all(state)

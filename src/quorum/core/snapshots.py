@@ -2,8 +2,8 @@
 
 A server takes a snapshot when it has applied enough entries since the last one. When the snapshot
 is durable, the core drops the log before it, except for a tail for followers that are a little
-behind. A snapshot of the leader is complete and durable on this server's disk before the core is
-told about it. It replaces the log and the state of the machine, unless this server has all of these
+behind. A snapshot of the leader is complete and durable on this server's disk before the core
+learns of it. It replaces the log and the state of the machine, unless this server has all of these
 entries already.
 """
 
@@ -38,8 +38,8 @@ def take_if_due(state: State) -> None:
 def _next_turn(state: State) -> Index:
     """Return the index at which this server takes its next snapshot.
 
-    To take a snapshot of a large state is work for a server. So the servers take turns: in each
-    interval of `snapshot_entries` entries, each server has an index of its own.
+    A snapshot of a large state is expensive. So the servers take turns: in each interval of
+    `snapshot_entries` entries, each server has an index of its own.
     """
     interval, servers = state.config.snapshot_entries, state.log.members.everyone
     turn = interval * servers.index(state.id) // len(servers) if state.id in servers else 0
@@ -72,7 +72,7 @@ def on_not_compacted(state: State, mark: SnapshotMark) -> None:
 
 
 def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) -> None:
-    """The leader began to send a snapshot: a sign of life, answered as one."""
+    """Treat the start of a snapshot transfer as a heartbeat."""
     follow(state, sender)
     if message.mark.index > state.commit:
         readiness.fall_behind(state)
@@ -89,7 +89,7 @@ def on_snapshot_arrived(state: State, event: SnapshotArrived) -> None:
     if mark.index > state.commit:
         if state.log.term_at(mark.index) == mark.term:
             # "If existing log entry has same index and term as snapshot's last included entry,
-            # retain log entries following it": and those before it, they are as good.
+            # retain log entries following it". The entries before it match too, so they stay.
             state.commit = mark.index
         else:
             _install(state, mark)
@@ -109,7 +109,7 @@ def _install(state: State, mark: SnapshotMark) -> None:
 
 
 def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
-    """The transfer to a follower ended: go on with entries, or find out where it is."""
+    """Resume replication to a follower after its snapshot transfer has ended."""
     peer = state.peers.get(event.to)
     if peer is not None and peer.mode is Mode.SNAPSHOT:
         peer.probe(event.mark.index + 1 if event.ok else peer.match + 1)

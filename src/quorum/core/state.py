@@ -1,13 +1,13 @@
-"""A server's state: the box "State" of Figure 2, field by field, and what surrounds it.
+"""A server's state: the fields of Figure 2, and those of the extensions.
 
-The rules are functions over a `State` in the other files of this package; `raft.py` decides which
-one hears of what. Here is only what they share: sending, taking notes for the end of the step, and
-the cluster clock.
+The rules are functions over a `State` in the other files of this package; `raft.py` dispatches
+events to them. This module has their shared helpers: sending, deferring work to the end of the
+step, and the cluster clock.
 
-**The cluster clock.** A leader stamps every entry with cluster time: whole milliseconds that go on
-from its log's last stamp, at the pace of its own clock, from the moment it was elected. So cluster
-time never goes back, whoever leads; it stands still while nobody does; and a deadline written as
-cluster time means the same on every replica, whatever their own clocks say.
+**The cluster clock.** A leader stamps every entry with cluster time: whole milliseconds that
+continue from its log's last stamp, at the pace of its own clock, from the moment it was elected. So
+cluster time is monotonic across leaders; it pauses while there is no leader; and a deadline written
+as cluster time means the same on every replica, whatever their own clocks say.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from quorum.config import Config
-from quorum.core.durability import Gate
+from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Announce, Effect, Refusal, Refuse, Role, Send
 from quorum.core.events import Tag
 from quorum.core.log import Log
@@ -56,7 +56,7 @@ class Read:
 
 @define
 class Asked:
-    """A follower's question to the leader on behalf of its callers."""
+    """A follower's pending request to the leader on behalf of its callers."""
 
     tags: tuple[Tag, ...]
     begun: float
@@ -65,7 +65,7 @@ class Asked:
 
 @define
 class Transfer:
-    """A handing over of leadership under way (thesis 3.10)."""
+    """A leadership transfer in progress (thesis 3.10)."""
 
     to: NodeId
     tag: Tag
@@ -75,7 +75,7 @@ class Transfer:
 
 @define(kw_only=True)
 class State:
-    """Everything that a server knows."""
+    """The complete state of one server."""
 
     id: NodeId
     config: Config
@@ -89,13 +89,13 @@ class State:
     """votedFor"""
     log: Log
     """log[]"""
-    gate: Gate
+    gate: DurabilityGate
     machine_version: int
     """The highest version of commands that our machine understands."""
     identity: Identity = ANONYMOUS
-    """Our data directory and our cluster, as we tell them to others."""
+    """The server ID and cluster ID that we send to peers."""
     known_cluster: ClusterId = ""
-    """A cluster that we heard of while we belonged to none."""
+    """The ID of a cluster that contacted us before we belonged to one."""
 
     # "Volatile state on all servers"
     commit: Index
@@ -104,71 +104,70 @@ class State:
     """lastApplied, as the driver reported it"""
     applying: Index
     """Handed to the driver with `Apply` so far: applied <= applying <= commit."""
-    told_commit: Index = 0
-    """The highest commitIndex that a leader has told us of; our own may be behind it."""
+    leader_commit: Index = 0
+    """The highest commitIndex that a leader has sent us; our own may be behind it."""
     role: Role = Role.FOLLOWER
     leader: NodeId | None = None
     """The leader of this term, if it is known; also None for a leader without a majority."""
     heard: float = float("-inf")
-    """When the leader of this term last spoke to us."""
+    """The time of the last message from this term's leader."""
     election_deadline: float = float("inf")
 
     # Candidates
     votes: dict[NodeId, bool] = field(factory=dict)
     pre_voting: bool = False
-    """A follower asking who would vote for it (thesis 9.6)."""
+    """True during a PreVote round (thesis 9.6)."""
 
     # "Volatile state on leaders"
     peers: dict[NodeId, Progress] = field(factory=dict)
     """nextIndex[] and matchIndex[]"""
     term_start: Index = 0
-    """Where our term's no-op is: from here on entries commit by counting (§5.4.2)."""
+    """The index of our no-op: from here on entries commit by counting (§5.4.2)."""
     founding: bool = False
     """Our term opens with the bootstrap of the cluster, which is not committed yet."""
     disks_changed: bool = False
     """A voter may have answered from a disk that the configuration does not name."""
     round: int = 0
-    """Counts what we have sent to all, so that an answer proves when we still led."""
+    """The number of the heartbeat round. Replies echo it, which proves when we still led."""
     timeout_now_sent: bool = False
-    """This leader has told another server to campaign in its term (see `lease`)."""
+    """True if this leader has sent TimeoutNow in its term (see `lease`)."""
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
-    """When followers must hear of the newest commit, if nothing else brought it to them."""
+    """The deadline for sending the newest commit index to the followers."""
     uncommitted_bytes: int = 0
     clock_base: int = 0
     clock_origin: float = 0.0
     transfer: Transfer | None = None
 
-    # Facts for people (see `readiness`)
+    # Readiness (see `readiness`)
     answered: dict[NodeId, float] = field(factory=dict)
     """When each voter last answered a request for its vote."""
     removed: bool = False
     """Another server has committed a configuration without us."""
     caught_up: bool = False
-    """Since it started, the machine has once had all that was committed."""
+    """True once the state machine has applied `catch_up_goal`."""
     catch_up_goal: Index = 0
-    """What it must have applied for that; 0: not known yet."""
+    """The index that must be applied to count as caught up; 0 if unknown."""
 
     # Reads
     reads: deque[Read] = field(factory=deque)
     """Leader: not confirmed yet, oldest round first."""
     early_reads: list[Tag | tuple[NodeId, int]] = field(factory=list)
-    """Leader: came before our term's first commit (§8); taken up after it."""
+    """Leader: reads that wait for the first commit of this term (§8)."""
     waiting_reads: deque[tuple[Index, tuple[Tag, ...]]] = field(factory=deque)
-    """Confirmed, but our machine is not there yet."""
+    """Confirmed reads whose index is not applied yet."""
     asked: dict[int, Asked] = field(factory=dict)
     """Follower: sent to the leader, by context."""
     context: int = 0
-    """The newest question's number; see `new_context`."""
+    """The newest request ID; see `new_context`."""
     fresh: tuple[float, Index] = (float("-inf"), 0)
-    """At that time, everything that was committed was at or below that index: the newest
-    confirmed read."""
+    """The time and index of the newest confirmed read, for reads that accept stale state."""
 
-    # Proposals passed on
+    # Forwarded proposals
     forwarded: dict[int, Asked] = field(factory=dict)
     """Follower: sent to the leader and not answered, by context."""
-    taken_up: dict[tuple[NodeId, int], None] = field(factory=dict)
-    """Leader: what followers passed on in this term, oldest first."""
+    seen_forwards: dict[tuple[NodeId, int], None] = field(factory=dict)
+    """Leader: the requests that followers forwarded in this term, oldest first."""
 
     # Snapshots
     snapshotting: bool = False
@@ -179,7 +178,7 @@ class State:
     unsnapshotted_bytes: int = 0
     """Payload bytes that were applied since the last snapshot."""
 
-    # Notes for the end of the step
+    # Work deferred to the end of the step
     out: list[Effect] = field(factory=list)
     mail: list[tuple[Send, bool]] = field(factory=list)
     """Messages of this step, and whether they need everything written so far to be durable."""
@@ -188,9 +187,9 @@ class State:
     unsaved: Index | None = None
     """The first entry appended in this step."""
     run: Entries | None = None
-    """The newest run cut out of the log, or put into it."""
+    """The run that was last read from the log or appended to it."""
     reset: SnapshotMark | None = None
-    """A snapshot put in force in this step."""
+    """A snapshot that was installed in this step."""
     beat: bool = False
     """Send to every peer at the end of this step, even if there is nothing new."""
     announced: tuple[Role, Term, NodeId | None] = (Role.FOLLOWER, -1, None)
@@ -209,7 +208,7 @@ class State:
         *,
         promise: float = float("-inf"),
     ) -> AppendReply:
-        """Return an answer to the leader, with what it should know of this server."""
+        """Return an `AppendReply` with this server's term and version."""
         version = self.machine_version
         return AppendReply(self.term, round, match, hint, hint_term, version, promise)
 
@@ -249,7 +248,7 @@ class State:
             self.unsaved, self.run = run.first, run
 
     def cut(self, start: Index, stop: Index) -> Entries:
-        """Cut a run out of the log; the same run again is the same object.
+        """Return a run of the log; repeated calls for the same run return the same object.
 
         So the run that goes to every follower and to our own disk is packed to bytes once.
         """
@@ -258,10 +257,10 @@ class State:
         return self.run
 
     def new_context(self) -> int:
-        """A number for a question to the leader, so that the answer finds it.
+        """Return a new ID for a request to the leader.
 
-        It is not used again in a later life of this server either: an answer may outlive whoever
-        asked, and must not be taken for the answer to a newer question.
+        IDs are not reused after a restart either, because a delayed reply must not match a newer
+        request.
         """
         self.context = self.context + 1 if self.context else self.random.getrandbits(62)
         return self.context
@@ -274,7 +273,7 @@ class State:
         self.out.append(Refuse(tag, reason, leader if leader != self.id else None))
 
     def announce(self, *, always: bool = False) -> None:
-        """Say who leads, if that has changed since the last time."""
+        """Emit `Announce` if the role, term or leader has changed."""
         role = Role.CANDIDATE if self.founding else self.role
         view = (role, self.term, self.known_leader)
         if always or view != self.announced:
@@ -299,7 +298,7 @@ class State:
 
     @property
     def known_leader(self) -> NodeId | None:
-        """The leader of our term, for callers: before the bootstrap nobody takes requests."""
+        """The leader as reported to callers; None until the bootstrap is committed."""
         return self.leader if self.is_founded else None
 
     @property
@@ -309,7 +308,7 @@ class State:
 
     @property
     def overloaded(self) -> bool:
-        """Whether too much waits for a majority (`Config.uncommitted_bytes_max`)."""
+        """True if the uncommitted entries exceed `Config.uncommitted_bytes_max`."""
         return self.uncommitted_bytes >= self.config.uncommitted_bytes_max
 
     @property
@@ -319,5 +318,5 @@ class State:
 
     @property
     def leader_alive(self) -> bool:
-        """Whether a leader spoke to us within the least election timeout (thesis 4.2.3)."""
+        """True if a leader contacted us within the minimum election timeout (thesis 4.2.3)."""
         return self.now - self.heard < self.config.election_timeout

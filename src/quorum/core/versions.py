@@ -1,16 +1,14 @@
-"""Versions of the state machine, so that servers can be given a newer release one by one.
+"""State machine versions, for rolling upgrades.
 
-A command must mean the same on every replica, so a release may not change what commands mean from
-one server to the next. Instead a machine says which version of commands it understands (and all
-versions before it), and goes by an older one until the cluster switches. The switch is an entry in
-the log: what is applied after it means what the new version says, on every replica alike, however
-late it gets there. Like a configuration, the version is a function of the log (`Log.version_at`);
-unlike one, it counts when it is applied: only what is committed is ever applied.
+A command must have the same effect on every replica, even if they run different releases. So a
+state machine declares the highest version that it supports, and behaves like an older one until the
+cluster switches. The switch is a log entry, and every replica applies the entries after it with the
+new version. Like a configuration, the version is a function of the log (`Log.version_at`). Unlike a
+configuration, it takes effect only when it is applied.
 
-A leader appends the entry only when every member and learner has said, in its answers to this
-leader, that its machine understands the version. Whoever is added later, or is set back to an older
-release, and does not understand it, stops at the entry or at the snapshot behind it: it never
-applies a command by wrong rules. That is for the driver to see to.
+A leader appends the entry only when every voter and learner has reported that it supports the
+version. A server with an older release may still be added later, or be downgraded. Its driver stops
+it at that entry or at a later snapshot, so it never applies a command with the wrong version.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from quorum.core.state import State
 
 
 def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
-    """Let the cluster go on to a version, or say why not. To ask twice does no harm."""
+    """Append a version entry, or refuse the request. The request is idempotent."""
     if state.leader != state.id:
         forwarding.forward_change(state, event.tag, Kind.VERSION, b"%d" % event.version)
     elif state.transfer is not None:
@@ -38,5 +36,5 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
 
 
 def understood(state: State) -> int:
-    """The highest version that all in the configuration in force understand; leaders only."""
+    """Return the highest version that all current members support; leaders only."""
     return min([state.machine_version, *[peer.version for peer in state.peers.values()]])

@@ -1,11 +1,12 @@
-"""Methods as commands: what is marked, how a call travels, and what a newer release may change.
+"""The `@command` decorator, and the serialization and versioning of method calls.
 
 A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
-annotations say. Arguments go there and back before anything is written, so what would not arrive as
-it was sent is refused to its caller. Results travel in the same way.
+annotations say. Arguments are encoded and decoded once before they are proposed, and the caller
+gets an error if that changes them. Results are serialized in the same way.
 
-Logs outlive releases, so names must last. What a release adds has a version, and is refused to
-callers before the cluster goes by that (`Server.upgrade`): no server meets what it does not know.
+Logs outlive releases, so names must be stable. A new command or argument has a version, and is
+refused until the cluster has switched to it (`Server.upgrade`). So no server receives a command
+that it does not support.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ import cbor2
 
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
-from quorum.machine.conversion import TRAVELS, Form
+from quorum.machine.conversion import TYPES_ADVICE, Form
 from quorum.machine.state_machine import WithoutResult
 
 P = ParamSpec("P")
@@ -46,7 +47,10 @@ _MARK: Final = "__quorum_command__"
 
 @attrs.frozen
 class Moment:
-    """When a command is applied: alike on every replica. A parameter of this type is filled in.
+    """The log position and time of a command.
+
+    It is the same on every replica. A parameter of this type is injected when the command is
+    applied:
 
         def acquire(self, owner: str, at: Moment = NOW) -> int: ...
 
@@ -54,31 +58,31 @@ class Moment:
     """
 
     index: Index = 0
-    """Of the command's entry: no other command has it, and later ones have higher ones."""
+    """The log index of the command, which is unique and increasing."""
     time: float = 0.0
-    """Seconds of cluster time, from about 0 on; not a date. It never goes back, and stands still
-    while nobody leads."""
+    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
+    there is no leader."""
     version: int = 1
-    """That the cluster goes by."""
+    """The state machine version that the cluster uses."""
 
 
 NOW: Final = Moment()
-"""The default of parameters that are filled in."""
+"""The default value for `Moment` parameters."""
 
 
 class Command:
-    """What is known of a marked method."""
+    """The metadata and serializers of a method that is marked with `@command`."""
 
     def __init__(
         self, method: Callable[..., Any], name: str, since: int, added: Mapping[str, int], last: int
     ) -> None:
         self.method, self.name, self.since, self.added = method, name, since, added
         self.version = max(since, last, *added.values())
-        """The lowest version of a machine that has all of it."""
+        """The lowest state machine version that fully supports this command."""
         self._held: Mapping[Any, Any] = {}
 
     def of(self, held: Mapping[Any, Any]) -> Command:
-        """The same in a generic class whose type variables are these types."""
+        """Return this command with the type variables of its generic class bound."""
         command = Command(self.method, self.name, self.since, self.added, self.version)
         command._held = held
         return command
@@ -92,19 +96,20 @@ class Command:
             hints = get_type_hints(self.method)
         except NameError as error:
             raise ConfigError(
-                f"{self}: the types of its arguments must be there when it runs, {error}: import "
-                f"them outside `if TYPE_CHECKING`, and define them at the top of their module"
+                f"{self}: the types of its arguments must be available at run time, {error}: "
+                "import them outside `if TYPE_CHECKING`, and define them at the top of their "
+                "module"
             ) from None
         return {name: _filled(kind, self._held) for name, kind in hints.items()}
 
     @cached_property
     def moment(self) -> str | None:
-        """The parameter that is filled in, if there is one."""
+        """The name of the `Moment` parameter, if there is one."""
         return next((name for name, kind in self._hints.items() if kind is Moment), None)
 
     @cached_property
     def _signature(self) -> inspect.Signature:
-        """Without `self`, and what is filled in."""
+        """The signature without `self` and the `Moment` parameter."""
         _, *parameters = inspect.signature(self.method).parameters.values()
         return inspect.Signature([each for each in parameters if each.name != self.moment])
 
@@ -125,19 +130,19 @@ class Command:
         kind = self._hints.get(name, Any)
         try:
             return Form(kind)
-        except Exception as error:  # noqa: BLE001 - its text says it all
-            raise ConfigError(f"{self}: `{name}` cannot travel: {error}") from None
+        except Exception as error:  # noqa: BLE001 - reported as a ConfigError
+            raise ConfigError(f"{self}: `{name}` cannot be serialized: {error}") from None
 
     def check(self) -> None:
-        """Raise ConfigError if the type of an argument, or of the result, cannot travel."""
+        """Raise ConfigError if the type of an argument or of the result cannot be serialized."""
         _ = self._forms, self._result
 
-    # Where it is called.
+    # The caller's side.
 
     def encode(
         self, path: Path, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bytes:
-        """The command with these arguments, for a cluster that goes by this version."""
+        """Encode a call with these arguments, for a cluster at this version."""
         if version < self.since:
             raise ValueError(_too_new(str(self), self.since, version))
         try:
@@ -159,8 +164,8 @@ class Command:
                 arrives = forms[name].arrives(value)
             except Exception as error:
                 raise TypeError(
-                    f"{self}: `{name}` cannot travel, {error!r:.200}; nothing was written: "
-                    f"{TRAVELS}"
+                    f"{self}: `{name}` cannot be serialized, {error!r:.200}; nothing was written: "
+                    f"{TYPES_ADVICE}"
                 ) from error
             if not forms[name].same(arrives, value):
                 raise TypeError(
@@ -172,35 +177,35 @@ class Command:
         return cbor2.dumps([".".join((*path, self.name)), plain])
 
     def decode_result(self, data: bytes) -> Any:
-        """What the method returned; `AppliedWithoutResult` if that is not what it is to return."""
+        """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
             return self._result.typed(cbor2.loads(data))
         except Exception as error:
             raise AppliedWithoutResult(
-                f"{self} was applied, but what it returned is not of the type that it is said to "
-                f"return, {error!r:.200}: correct the annotation, or the method"
+                f"{self} was applied, but its result does not match its return annotation, "
+                f"{error!r:.200}: correct the annotation, or the method"
             ) from error
 
-    # Where it is applied.
+    # The state machine's side.
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
-        """The arguments of a command in the log; one that is not there has its default."""
+        """Decode the arguments of a logged command; missing ones keep their defaults."""
         if not plain.keys() >= self._required:
             raise TypeError(f"it needs {sorted(self._required)}")
         return {name: self._forms[name].typed(value) for name, value in plain.items()}
 
     def encode_result(self, result: Any) -> bytes | WithoutResult:
-        """What the method returned, as bytes, if there is a way."""
+        """Encode the result, or return `WithoutResult` if it cannot be serialized."""
         try:
             return cbor2.dumps(self._result.plain(result))
         except Exception:  # noqa: BLE001 - whatever it is, it must be the same on every replica
             kind = type(result).__name__
-            text = f"{self} was applied, but its result, of type {kind}, cannot travel"
+            text = f"{self} was applied, but its result, of type {kind}, cannot be serialized"
             return WithoutResult(text)
 
 
 def _filled(kind: Any, held: Mapping[Any, Any]) -> Any:
-    """An annotation with types for its variables, as far as they are known."""
+    """Return the annotation with its known type variables substituted."""
     if isinstance(kind, TypeVar):
         return held.get(kind, kind)
     variables = getattr(kind, "__parameters__", ())
@@ -211,9 +216,9 @@ def _filled(kind: Any, held: Mapping[Any, Any]) -> Any:
 
 def _too_new(what: str, since: int, version: int) -> str:
     return (
-        f"{what} came with version {since}, the cluster goes by version {version}; nothing was "
+        f"{what} was added in version {since}, the cluster uses version {version}; nothing was "
         f"written: once all servers run this release, call `await server.upgrade({since})` at the "
-        f"leader"
+        "leader"
     )
 
 
@@ -236,32 +241,36 @@ def command(
     added: Mapping[str, int] | None = None,
     changed: int = 1,
 ) -> F | Callable[[F], F]:
-    """Mark a method as a command. It stays what it is: tests may call it.
+    """Mark a method as a command. The method is not wrapped, so tests can call it directly.
 
     Args:
-        method: the method, when nothing else is to be said.
-        name: its name in the log, if that is another: the old one of a method that was renamed.
-        since: the version that brought it. It is refused until the cluster goes by that.
-        added: for each argument that came later the version that brought it. Until the cluster goes
-            by that, only its default is accepted. Older entries have the default, too: keep it.
-        changed: the newest version in which it means something else; it looks at `Moment.version`.
+        method: the method, if the decorator is used without arguments.
+        name: the command's name in the log. After renaming a method, give its old name.
+        since: the version that added the command. It is refused until the cluster uses that
+            version.
+        added: the version that added each later argument. Until the cluster uses that version, only
+            the argument's default is accepted. Older entries use the default too, so never change
+            it.
+        changed: the newest version that changed the method's behaviour. The method must check
+            `Moment.version`.
 
     Raises:
-        TypeError: it is async or a generator, or its arguments cannot travel by name.
+        TypeError: it is async or a generator, or its arguments cannot be passed by name.
 
     """
 
     def mark(method: F) -> F:
         if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
             raise TypeError(
-                f"{method.__qualname__} cannot be a command: commands run at once, alike on every "
-                f"replica. Do first what takes time, then call a command with what came of it"
+                f"{method.__qualname__} cannot be a command: commands must be synchronous. Do the "
+                "slow work first, then pass its result to a command"
             )
         parameters = inspect.signature(method).parameters
         if not {each.kind for each in parameters.values()} <= _NAMED:
             raise TypeError(
-                f"{method.__qualname__} cannot be a command: arguments travel by name, so it may "
-                f"have none like *these, **these or those before a /: take a list, or a dict"
+                f"{method.__qualname__} cannot be a command: arguments are passed by name, so "
+                "*args, **kwargs and positional-only parameters are not supported: take a list, "
+                "or a dict"
             )
         for argument in added or {}:
             if (
@@ -269,8 +278,8 @@ def command(
                 or parameters[argument].default is inspect.Parameter.empty
             ):
                 raise TypeError(
-                    f"{method.__qualname__} needs an argument `{argument}` with a default: it is "
-                    f"what commands mean that were written before there was one"
+                    f"{method.__qualname__} needs an argument `{argument}` with a default: "
+                    "commands that were logged before the argument was added use that default"
                 )
         marked = Command(method, name or method.__name__, since, added or {}, changed)
         method.__dict__[_MARK] = marked
@@ -280,21 +289,21 @@ def command(
 
 
 def marked(method: object) -> Command | None:
-    """What is known of a command; None if this is none."""
+    """Return the `Command` of a method, or None if it is not marked."""
     known = getattr(method, _MARK, None)
     return known if isinstance(known, Command) else None
 
 
 def command_of(method: Callable[..., Any]) -> Command:
-    """What is known of a command; TypeError if this is none."""
+    """Return the `Command` of a method; raise TypeError if it is not marked."""
     known = marked(method)
     if known is None:
         name = getattr(method, "__qualname__", repr(method))
-        raise TypeError(f"{name} is no command, nothing was written: mark it with `@command`")
+        raise TypeError(f"{name} is not a command, nothing was written: mark it with `@command`")
     return known
 
 
 def encode(method: Callable[Concatenate[Any, P], Any], *args: P.args, **kwargs: P.kwargs) -> bytes:
-    """A command for `Replicated`, as `Server.propose` and the simulator take it."""
+    """Encode a call for `Replicated`, as a payload for `Server.propose` or the simulator."""
     known = command_of(method)
     return known.encode((), known.version, args, kwargs)

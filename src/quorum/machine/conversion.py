@@ -1,4 +1,4 @@
-"""Typed values as CBOR, for `quorum.machine.replicated_object`: cattrs with our habits.
+"""Converts typed values to and from CBOR with cattrs, for replicated objects.
 
 Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
 on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
@@ -19,22 +19,22 @@ from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
 T = TypeVar("T")
 
-_AS_THEY_ARE: Final = {int, float, bool, bytes}
-"""Types whose values all have a way there and back."""
+_PLAIN_TYPES: Final = {int, float, bool, bytes}
+"""Types whose values always survive a round trip unchanged."""
 
 
-TRAVELS: Final = (
+TYPES_ADVICE: Final = (
     "use numbers, text, bytes, lists, dicts, sets, enums, dates, and attrs classes or dataclasses "
     "of them; for a Decimal whole cents, for a timedelta seconds"
 )
-"""What to do about a type for which there is no way."""
+"""The advice in error messages about unsupported types."""
 
 
 class Form:
-    """How values of one type travel."""
+    """The serializer for values of one type."""
 
     def __init__(self, kind: Any) -> None:
-        """Raise TypeError if there is no way to read such values."""
+        """Raise TypeError if values of this type cannot be deserialized."""
         parameters = getattr(kind, "__parameters__", ())
         if parameters:  # of a generic class: any plain value
             kind = kind[(Any,) * len(parameters)]
@@ -43,22 +43,22 @@ class Form:
             self._read = _CONVERTER.get_structure_hook(self._kind)
         except StructureHandlerNotFoundError as error:
             name = getattr(error.type_, "__name__", error.type_)
-            raise TypeError(f"no {name} can; {TRAVELS}") from None
+            raise TypeError(f"no {name} can; {TYPES_ADVICE}") from None
         self.plain: Callable[[Any], Any] = _CONVERTER.get_unstructure_hook(self._kind)
-        """Make a value one that CBOR has."""
+        """Converts a value to types that CBOR supports."""
 
     def typed(self, plain: Any) -> Any:
-        """Make it a value of this type again."""
+        """Convert a decoded CBOR value to this type."""
         return self._read(plain, self._kind)
 
     def arrives(self, value: Any) -> Any:
-        """What a reader gets when this value is sent."""
-        if value.__class__ is self._kind and self._kind in _AS_THEY_ARE:
+        """Return the value after encoding and decoding it."""
+        if value.__class__ is self._kind and self._kind in _PLAIN_TYPES:
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
 
     def same(self, one: Any, other: Any) -> bool:
-        """Whether two values are equal, or of a class without `==` and made of equal ones."""
+        """Compare two values; compare field by field if their class does not define `==`."""
         if one is other or one == other:
             return True
         equality: Any = type(one).__eq__
@@ -67,7 +67,7 @@ class Form:
 
 
 class _Converter(Cbor2Converter):
-    """One that leaves out no field: `field(init=False)` is state, too."""
+    """A converter that includes `field(init=False)` fields, because they are state too."""
 
     def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
         return make_dict_unstructure_fn(cl, self, _cattrs_include_init_false=True)

@@ -28,7 +28,7 @@ from quorum.machine.state_machine import (
 )
 
 MAGIC: Final = b"\xffqd\x01"
-"""What a comparison in the log starts with: no UTF-8 text, and no CBOR."""
+"""The prefix of a digest comparison in the log. It is neither valid UTF-8 nor CBOR."""
 
 MARKS_MAX: Final = 10_000
 """Digests that a server remembers for comparisons that are still to come."""
@@ -38,11 +38,11 @@ CAUSES: Final = (
     "for `random`, for the order of a set (use `sorted`), for state that no snapshot has (an "
     "attribute that is no field), and for one object in two places (a snapshot makes two of it)"
 )
-"""What to say when replicas differ."""
+"""The advice in the error message when replicas diverge."""
 
 
 def digest(machine: StateMachine, result: object) -> bytes:
-    """A few bytes that are equal for equal states and results; results count if they are plain."""
+    """Return a short hash of the state and of those results that are plain values."""
     try:
         told = encode(result, bytes_max=1 << 30)
     except ValueError:
@@ -51,28 +51,28 @@ def digest(machine: StateMachine, result: object) -> bytes:
 
 
 class Checked:
-    """A `StateMachine` around yours that stops its server when it differs from another one.
+    """A `StateMachine` wrapper that stops its server when its state diverges from another's.
 
-    Every server has it; each may have an `every` of its own, and compares at the entries that it
-    has in common with others. On a cluster in use let only two servers have one: then a difference
-    costs a server, not the majority.
+    Every server needs the wrapper. Servers may use different values of `every`, and compare at the
+    indices that they share. In production enable it on only two servers, so that a divergence stops
+    one server and not the majority.
     """
 
     def __init__(self, machine: StateMachine, *, every: int = 1) -> None:
         """Take a digest after each entry whose index `every` divides; 0: never."""
         check_methods(machine)
         self.machine = machine
-        """The machine inside, for reading."""
+        """The wrapped state machine, for reading."""
         self._every = every
         self._marks: dict[Index, tuple[bytes, bytes]] = {}
         """Digests that were not compared yet, by index, each with the command before it."""
         self._told: Index = 0
-        """Others were told of digests up to here."""
+        """Digests up to this index have been proposed."""
         self._agreed: Index = 0
-        """The last entry after which this server was like another."""
+        """The last index at which the digests matched."""
 
     def comparison(self) -> bytes | None:
-        """A command that has all servers compare what is new here; None: there is nothing new."""
+        """Return a command that compares the new digests on all servers, or None without any."""
         news = [(index, found) for index, (found, _) in self._marks.items() if index > self._told]
         if not news:
             return None
@@ -83,7 +83,7 @@ class Checked:
 
     @property
     def version(self) -> int:
-        """See `Versioned`: that of the machine inside."""
+        """The version of the wrapped state machine; see `Versioned`."""
         return machine_version(self.machine)
 
     def upgrade(self, version: int) -> None:
@@ -91,11 +91,11 @@ class Checked:
         upgrade_machine(self.machine, version)
 
     def snapshot(self) -> SnapshotData:
-        """That of the machine inside: a cluster can begin and cease to check."""
+        """Return the wrapped machine's snapshot unchanged, so checks can be turned on and off."""
         return self.machine.snapshot()
 
     def restore(self, snapshot: bytes) -> None:
-        """Hand it to the machine inside."""
+        """Restore the wrapped state machine."""
         restore_bytes(self.machine, snapshot)
         self._marks.clear()
 
@@ -132,6 +132,6 @@ class Checked:
                 raise MachineFailed(
                     f"this server differs from another one since entry {index}, {payload!r}, or "
                     f"one between it and entry {self._agreed}, after which they were alike: "
-                    f"{CAUSES}. This server stops: mend the machine, then restart all"
+                    f"{CAUSES}. This server stops: fix the machine, then restart all"
                 )
             self._agreed = index

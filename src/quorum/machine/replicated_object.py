@@ -1,4 +1,4 @@
-"""The short way: an ordinary class whose marked methods are the commands.
+"""Turns an ordinary class with `@command` methods into a state machine.
 
     @define
     class Counter:
@@ -10,15 +10,15 @@
             return self.total
 
 `Replicated(Counter())` is a `StateMachine` like any other, and `encode(Counter.add, 5)` a command
-for it; `quorum.open_replica` has both inside. What holds for machines holds for the methods: they
-see their arguments and the state, and no clock, chance or file. One that needs the time, or a
-number that no other command has, takes a `Moment`.
+for it; `quorum.open_replica` uses both. The methods must be deterministic: they may use their
+arguments and the state, but no clock, randomness or file. A method that needs the time or a unique
+number takes a `Moment`.
 
 **The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
 commands of its own is a part of the machine: in the log they are called `field.command`.
 
-**What this release does not know**, a command, an argument or a field, stops the server: to skip it
-would be to differ from the others.
+**An unknown command, argument or field** stops the server, because skipping it would make this
+replica diverge.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ S = TypeVar("S")
 
 
 class Replicated(Generic[S]):
-    """The `StateMachine` that an object with commands makes."""
+    """A `StateMachine` that applies commands by calling the methods of an object."""
 
     def __init__(self, state: S) -> None:
-        """Take over a fresh object.
+        """Wrap an object in its initial state.
 
         Raises:
-            ConfigError: it has no commands, or no fields, or a value in it cannot travel.
+            ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
 
         """
         if not _has_fields(state):
@@ -56,11 +56,11 @@ class Replicated(Generic[S]):
                 f"whose class is decorated with `attrs.define`"
             )
         self.state: S = state
-        """For reading. A snapshot from the leader puts another object in its place."""
+        """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self.in_force = 1
-        """The version that the cluster goes by, as far as this replica knows."""
+        """The cluster's version at the last applied entry."""
         self._form = _form(state)
-        self._commands = _commands(state, (), _made_as(state))
+        self._commands = _commands(state, (), _generic_class(state))
         if not self._commands:
             raise ConfigError(
                 f"{type(state).__name__} has no commands: mark methods with `@command`"
@@ -69,9 +69,9 @@ class Replicated(Generic[S]):
             command.check()
 
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
-        """The command that `method` is for the object at the end of these fields.
+        """Return the command for `method` of the object at this field path.
 
-        For a method of a base class it is what the object's own class has in its place.
+        If the object's class overrides the method, return the override.
 
         Raises:
             TypeError: the object has no such command: no server could apply it.
@@ -82,8 +82,8 @@ class Replicated(Generic[S]):
         kind = type(part_of(self.state, path))
         if found is None or not (found.method is wanted.method or _inherits(kind, wanted)):
             raise TypeError(
-                f"{wanted} is no command of {kind.__name__}, nothing was written: if a field has "
-                f"it, ask that one, `replica.part(lambda it: it.field).do({wanted}, ...)`"
+                f"{wanted} is not a command of {kind.__name__}, nothing was written: if a field "
+                f"has it, ask that one, `replica.part(lambda it: it.field).do({wanted}, ...)`"
             )
         return found
 
@@ -96,7 +96,7 @@ class Replicated(Generic[S]):
 
     @property
     def version(self) -> int:
-        """See `Versioned`: the newest version that a command speaks of."""
+        """See `Versioned`: the highest version that any command declares."""
         return max(command.version for _, command in self._commands.values())
 
     def upgrade(self, version: int) -> None:
@@ -112,11 +112,11 @@ class Replicated(Generic[S]):
         ]
 
     def snapshot(self) -> bytes:
-        """The fields, by name."""
+        """Encode the object's fields by name."""
         return cbor2.dumps(self._form.plain(self.state))
 
     def restore(self, snapshot: bytes) -> None:
-        """Make a new object of a snapshot."""
+        """Replace the object with one that is decoded from a snapshot."""
         try:
             self.state = self._form.typed(cbor2.loads(snapshot))
         except Exception as error:
@@ -127,14 +127,16 @@ class Replicated(Generic[S]):
                 f"ones a default"
             ) from error
 
-    # In detail.
+    # Helpers.
 
     def _apply(self, payload: bytes, moment: Moment) -> bytes | Failed | WithoutResult:
         try:
             name, plain = cbor2.loads(payload)
             known = self._commands.get(name)
         except Exception:  # noqa: BLE001 - not made by `encode`, as every replica sees
-            return Failed("this is no command of a class, nothing was applied: use `Replica.do`")
+            return Failed(
+                "this is not an encoded method call, nothing was applied: use `Replica.do`"
+            )
         if known is None:
             raise MachineTooOld(
                 f"entry {moment.index} asks for {name!r}, which {type(self.state).__name__} does "
@@ -162,7 +164,7 @@ class Replicated(Generic[S]):
 
 
 def part_of(state: Any, path: Path) -> Any:
-    """The object at the end of these fields."""
+    """Return the object at this field path."""
     return attrgetter(".".join(path))(state) if path else state
 
 
@@ -181,8 +183,8 @@ def fields_of(state: object) -> Iterator[str]:
         yield field.name
 
 
-def _made_as(state: object) -> Any:
-    """The class, with its arguments if it is generic and keeps them: one with slots does not."""
+def _generic_class(state: object) -> Any:
+    """Return the object's class, with its type arguments unless slots have dropped them."""
     return getattr(state, "__orig_class__", type(state))
 
 
@@ -193,7 +195,7 @@ def _hints(state: object) -> dict[str, Any]:
 
 
 def _form(state: object) -> Form:
-    """How the object gets into a snapshot; ConfigError if it would not come back as it is."""
+    """Return the snapshot serializer; raise ConfigError if a round trip changes the object."""
     kind = type(state).__name__
     field = ""
     try:
@@ -201,14 +203,14 @@ def _form(state: object) -> Form:
             field = f"its field `{name}`: "
             Form(hint)
         field = ""
-        form = Form(_made_as(state))
+        form = Form(_generic_class(state))
         arrives = form.arrives(state)
-    except Exception as error:  # noqa: BLE001 - its text says it all
+    except Exception as error:  # noqa: BLE001 - reported as a ConfigError
         raise ConfigError(
             f"a {kind} cannot be put into a snapshot, {field}{error!s:.300}"
         ) from None
     if not form.same(arrives, state):
-        raise ConfigError(f"a snapshot would make {arrives!r:.200} of {state!r:.200}")
+        raise ConfigError(f"a snapshot would turn {state!r:.200} into {arrives!r:.200}")
     return form
 
 
@@ -225,7 +227,7 @@ def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Pat
             name = ".".join((*path, command.name))
             if name in found:
                 raise ConfigError(f"{found[name][1]} and {command} are both called {name!r}")
-            own = held and attribute in vars(kind)  # the variables of a base class are others
+            own = held and attribute in vars(kind)  # a base class has its own type variables
             found[name] = (path, command.of(held) if own else command)
     for name, hint in _hints(state).items():
         part = getattr(state, name)

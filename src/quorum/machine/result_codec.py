@@ -1,4 +1,4 @@
-"""Plain values as bytes, exactly: what comes back has the types and the order that went in.
+"""A canonical encoding of plain values that preserves their types and order.
 
 A tag byte, and what belongs to it; lengths and counts are u32, little-endian:
 
@@ -9,9 +9,9 @@ A tag byte, and what belongs to it; lengths and counts are u32, little-endian:
     !  length · the reason of a `Failed`, UTF-8      ?  the same of a `WithoutResult`
     l  count · values      t  count · values      d  count · key and value, each in the dict's order
 
-CBOR would do but for its manners: it takes tuples for lists and reads more types than it is told
-to write. Every value has one encoding, and `decode` takes nothing else: each length is checked
-against the bytes that are there before anything is made of them.
+CBOR is unsuitable here, because it turns tuples into lists and decodes more types than we want.
+Every value has exactly one encoding, and `decode` rejects anything else. Each length is checked
+against the input before memory is allocated.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any, Final
 from quorum.machine.state_machine import Failed, WithoutResult
 
 DEPTH_MAX: Final = 32
-"""Containers within containers."""
+"""The maximum nesting depth of containers."""
 
 _LENGTH = struct.Struct("<I")
 _TAGGED_LENGTH = struct.Struct("<BI")
@@ -44,7 +44,7 @@ def encode(value: object, *, bytes_max: int) -> bytes:
 
 
 def decode(data: bytes) -> Any:
-    """The value that `encode` made these bytes of; ValueError if they are anything else."""
+    """Decode the output of `encode`; raise ValueError for any other input."""
     reader = _Reader(data)
     value = reader.value(DEPTH_MAX)
     if reader.offset != len(data):
@@ -53,7 +53,7 @@ def decode(data: bytes) -> Any:
 
 
 class _Writer:
-    """Bytes so far, and how many there may be."""
+    """An output buffer with a size limit."""
 
     def __init__(self, bytes_max: int) -> None:
         self.out = bytearray()
@@ -110,7 +110,7 @@ class _Writer:
 def _utf8(text: str) -> bytes:
     try:
         return text.encode()
-    except UnicodeEncodeError:  # whose own words may differ between versions of Python
+    except UnicodeEncodeError:  # its message may differ between versions of Python
         raise ValueError("a str that is not valid Unicode is not a plain value") from None
 
 
@@ -120,7 +120,7 @@ def _int_bytes(value: int) -> bytes:
 
 
 class _Reader:
-    """Bytes, and how far they have been read."""
+    """An input buffer with a read position."""
 
     def __init__(self, data: bytes) -> None:
         self.offset = 0
@@ -170,7 +170,7 @@ class _Reader:
 def _int(data: bytes) -> int:
     value = int.from_bytes(data, "little", signed=True)
     if _int_bytes(value) != data:
-        raise ValueError("a number is as short as it can be")
+        raise ValueError("a number must use its shortest encoding")
     return value
 
 
@@ -178,7 +178,7 @@ def _dict(items: list[Any]) -> dict[Any, Any]:
     try:
         made = dict(zip(items[::2], items[1::2], strict=True))
     except TypeError:
-        raise ValueError("a dict's keys are hashable") from None
+        raise ValueError("dict keys must be hashable") from None
     if 2 * len(made) != len(items):
-        raise ValueError("a dict has each of its keys once")
+        raise ValueError("a dict has a duplicate key")
     return made

@@ -1,4 +1,4 @@
-"""What a client writes around a command so that it is applied once: the envelope.
+"""The envelope that adds a session ID and a sequence number to a command.
 
     magic 4s · request u8 · session u64 · sequence u64 · below u64 · payload
 
@@ -17,7 +17,7 @@ from enum import IntEnum
 from typing import Final
 
 MAGIC: Final = b"\xffqs\x01"
-"""What an envelope starts with."""
+"""The prefix of an envelope."""
 
 UINT_MAX: Final = (1 << 64) - 1
 """The highest session, sequence number and time to live."""
@@ -30,7 +30,7 @@ HEADER_BYTES: Final = _HEADER.size
 
 
 class Request(IntEnum):
-    """What an envelope is for; one byte in it. A number keeps its meaning for ever."""
+    """The type of an envelope, stored in one byte. Never reuse a number."""
 
     OPEN = 1
     KEEP_ALIVE = 2
@@ -39,7 +39,7 @@ class Request(IntEnum):
 
 
 def open_request(ttl_ms: int = 0) -> bytes:
-    """Begin a session that lives this long without a word; 0: as long as the machine allows.
+    """Encode a request to open a session with this TTL; 0 requests the maximum.
 
     Answered by (session, ttl_ms, window): its id, its time to live, and how far sequence numbers
     may run ahead of `below`.
@@ -48,12 +48,12 @@ def open_request(ttl_ms: int = 0) -> bytes:
 
 
 def keep_alive_request(session: int, below: int) -> bytes:
-    """Say that the client is still there; answered by None."""
+    """Encode a keepalive, whose result is None."""
     return _header(Request.KEEP_ALIVE, session, 0, below)
 
 
 def command_request(session: int, sequence: int, below: int, command: bytes) -> bytes:
-    """Ask for a command to be applied once, however often this is said; answered by its result."""
+    """Encode a command that is applied once, even if it is proposed repeatedly."""
     return _header(Request.COMMAND, session, sequence, below) + command
 
 
@@ -65,13 +65,13 @@ def close_request(session: int) -> bytes:
 def parse(data: bytes) -> tuple[Request, int, int, int]:
     """The request, session, sequence and `below` of an envelope; the rest of it is the payload.
 
-    Raise ValueError for anything that the functions above do not make for a client in its senses.
+    Raise ValueError if the envelope is malformed or its fields are inconsistent.
     """
     if len(data) < HEADER_BYTES:
-        raise ValueError(f"an envelope has {HEADER_BYTES} bytes or more, here are {len(data)}")
+        raise ValueError(f"an envelope has {HEADER_BYTES} bytes or more, got {len(data)}")
     magic, kind, session, sequence, below = _HEADER.unpack_from(data)
     if magic != MAGIC:
-        raise ValueError(f"an envelope starts with {MAGIC!r}, here is {magic!r}")
+        raise ValueError(f"an envelope starts with {MAGIC!r}, got {magic!r}")
     if kind == Request.COMMAND:
         # A client that waits for this result cannot have it already.
         if not (session and 1 <= below <= sequence):
@@ -93,13 +93,13 @@ def parse(data: bytes) -> tuple[Request, int, int, int]:
 
 
 def parse_ttl(data: bytes) -> int:
-    """The milliseconds that an OPEN, parsed before, asks for."""
+    """Return the TTL in milliseconds of an OPEN request that `parse` has accepted."""
     ttl_ms: int = _TTL.unpack_from(data, HEADER_BYTES)[0]
     return ttl_ms
 
 
 def without_envelope(payload: bytes) -> bytes:
-    """What an application proposed, for people to read."""
+    """Return the application's command without its envelope, for display."""
     return payload[HEADER_BYTES:] if payload.startswith(MAGIC) else payload
 
 

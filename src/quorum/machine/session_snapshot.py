@@ -1,12 +1,12 @@
-"""A table of sessions at rest: the part of a snapshot that `quorum.machine.sessions` writes.
+"""The format of the session table in a snapshot (see `quorum.machine.sessions`).
 
     magic · size of all up to the end of the last result u64
     four limits, u64 each · clock u64 · sessions u32
     each session    id u64 · ttl u64 · heard u64 · below u64 · results u32
     each result     sequence u64 · length u32 · the result as `quorum.machine.result_codec` has it
 
-Little-endian; sessions in the order in which they were last heard of, results by their number, so
-equal tables have equal bytes. What follows is the snapshot of the machine inside.
+Numbers are little-endian. Sessions are sorted by last activity and results by sequence number, so
+equal tables have equal bytes. The wrapped machine's snapshot follows.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from attrs import asdict, frozen
 from quorum.machine.result_codec import decode
 
 MAGIC: Final = b"quorum.machine.sessions/2\n"
-"""What a snapshot with sessions starts with: the format, and its version."""
+"""The prefix of a snapshot with sessions; it identifies the format and its version."""
 
 _SIZE = struct.Struct("<Q")
 _HEAD = struct.Struct("<QQQQQI")
@@ -31,7 +31,7 @@ _SIZE_AT: Final = len(MAGIC)
 
 @frozen
 class Limits:
-    """The limits of `Sessions`, which have the meaning that they have there."""
+    """The limits of `Sessions`, which documents them."""
 
     sessions_max: int
     window_max: int
@@ -62,7 +62,7 @@ class Image:
     limits: Limits
     clock: int
     rows: tuple[Row, ...]
-    """The one that was silent for longest comes first."""
+    """The sessions, least recently active first."""
 
 
 def pack(image: Image) -> bytes:
@@ -78,9 +78,9 @@ def pack(image: Image) -> bytes:
 
 
 def take_table(chunks: Iterator[bytes]) -> bytes:
-    """The table that a snapshot in chunks begins with, and what came with its last chunk.
+    """Consume and return the leading chunks of a snapshot that contain the session table.
 
-    The rest is left in the iterator. What is no table is returned for `unpack` to complain about.
+    The rest is left in the iterator. Invalid data is returned too, and `unpack` rejects it.
     """
     wanted = _SIZE_AT + _SIZE.size
     data = bytearray()
@@ -94,7 +94,7 @@ def take_table(chunks: Iterator[bytes]) -> bytes:
 
 
 def unpack(snapshot: bytes) -> tuple[Image, bytes]:
-    """The table, and the bytes that follow it; ValueError unless it is one that `pack` can make."""
+    """Return the table and the bytes after it; raise ValueError if it is invalid."""
     if not snapshot.startswith(MAGIC):
         raise ValueError(
             f"a snapshot with sessions starts with {MAGIC!r}, this one with "
@@ -111,16 +111,16 @@ def _unpack(snapshot: bytes) -> tuple[Image, bytes]:
     (size,) = _SIZE.unpack_from(snapshot, _SIZE_AT)
     *limits, clock, count = _HEAD.unpack_from(snapshot, _SIZE_AT + _SIZE.size)
     image_limits = Limits(*limits)
-    _check(count <= image_limits.sessions_max, "there are more sessions than there may be")
+    _check(count <= image_limits.sessions_max, "there are too many sessions")
     offset = _SIZE_AT + _SIZE.size + _HEAD.size
     rows: list[Row] = []
     for _ in range(count):
         row, offset = _unpack_row(snapshot, offset, image_limits)
-        _check(row.heard <= clock <= row.heard + row.ttl_ms, "a session has ended by the clock")
-        _check(not rows or rows[-1].heard <= row.heard, "sessions come by their last word")
+        _check(row.heard <= clock <= row.heard + row.ttl_ms, "a session has already expired")
+        _check(not rows or rows[-1].heard <= row.heard, "sessions are not sorted by last activity")
         rows.append(row)
     _check(len({row.id for row in rows}) == count, "two sessions have the same id")
-    _check(offset == size, "a table of sessions has another size")
+    _check(offset == size, "the session table has the wrong size")
     return Image(image_limits, clock, tuple(rows)), snapshot[offset:]
 
 
@@ -128,8 +128,8 @@ def _unpack_row(snapshot: bytes, offset: int, limits: Limits) -> tuple[Row, int]
     key, ttl_ms, heard, below, count = _ROW.unpack_from(snapshot, offset)
     offset += _ROW.size
     _check(key >= 1 and below >= 1, "ids and sequence numbers start at 1")
-    _check(1 <= ttl_ms <= limits.ttl_ms, "a session lives longer than it may")
-    _check(count <= limits.window_max, "a session has more results than it may")
+    _check(1 <= ttl_ms <= limits.ttl_ms, "a session's TTL exceeds the limit")
+    _check(count <= limits.window_max, "a session has too many results")
     results: list[tuple[int, bytes]] = []
     lowest = below
     for _ in range(count):
@@ -137,7 +137,7 @@ def _unpack_row(snapshot: bytes, offset: int, limits: Limits) -> tuple[Row, int]
         offset += _RESULT.size
         _check(lowest <= number < below + limits.window_max, "a result is out of its window")
         data = snapshot[offset : offset + length]
-        _check(len(data) == length <= limits.result_bytes_max, "a result has another length")
+        _check(len(data) == length <= limits.result_bytes_max, "a result has the wrong length")
         decode(data)
         results.append((number, data))
         lowest = number + 1

@@ -1,4 +1,4 @@
-"""Exactly once: a state machine around yours that knows its clients (thesis 6.3).
+"""Client sessions: a state machine wrapper that applies commands exactly once (thesis 6.3).
 
 Raft alone applies a command at least once: a leader that crashes after it has committed a command,
 but before it has said so, leaves its client with nothing to do but to ask again. "The solution is
@@ -12,17 +12,17 @@ commands by sequence number. A number without a result is new: the command is ap
 one is a repetition: the result is given again, and nothing is applied.
 
 **The window.** A client may have several commands under way, and they may be appended in any order.
-With each it says below which number it has all results (`below`): those are forgotten, and a
-command of that kind that turns up late is refused. Numbers reach `window_max` above, no further.
+With each it sends `below`, the lowest number whose result it still lacks. Earlier results are
+discarded, and a late duplicate of such a command is refused. Sequence numbers must stay within
+`window_max` of `below`.
 
-**The end of a session.** Memory is finite, so sessions end: on request; when the cluster clock (see
-`Entries.stamps`) has passed the last word of their client by more than their time to live; or when
-one too many is opened, then the one that was silent for longest goes. All replicas see the same
-stamps in the same order, so all end the same sessions at the same entry. A command of a session
-that has ended is refused, never taken for a new one: its results are gone, it may have happened.
+**Expiry.** A session ends on request, or when it has been inactive for longer than its TTL in
+cluster time (see `Entries.stamps`). If the table is full, opening a session evicts the least
+recently active one. All replicas see the same timestamps, so they end the same sessions at the same
+entry. A command of an ended session is always refused, because it could be a duplicate.
 
 **Runs.** Commands that are new go to the machine in runs, as they came; an entry that is not for
-the machine ends a run. A command without an envelope is none of our business and passes through.
+the machine ends a run. A command without an envelope passes through unchanged.
 `benchmarks/sessions.py` measures about 2 µs for a command in a session, 0.05 µs for one without.
 """
 
@@ -67,12 +67,12 @@ FORGOTTEN: Final = Failed(
 """The result of a command below the window."""
 
 RESULT_BYTES_MIN: Final = 1024
-"""Room for the refusal that takes the place of a result that cannot be remembered."""
+"""The space needed for the placeholder of a result that cannot be cached."""
 
 
 @define(eq=False)
 class _Result:
-    """What is remembered of a command: its result, encoded; empty until it has been applied."""
+    """The cached, encoded result of a command; empty until the command is applied."""
 
     data: bytes = b""
 
@@ -82,11 +82,11 @@ class _Result:
 
 @define(eq=False)
 class _Session:
-    """What is remembered of a client."""
+    """The state of one client session."""
 
     ttl_ms: int
     heard: int
-    """Cluster time of its last word."""
+    """The cluster time of its last request."""
     below: int = 1
     """The client has all results before this number."""
     results: dict[int, _Result] = field(factory=dict)
@@ -106,24 +106,24 @@ class _Session:
 
 @define(eq=False)
 class _Run:
-    """Consecutive commands on their way to the machine, out of their envelopes."""
+    """Consecutive unwrapped commands that wait to be applied."""
 
     payloads: list[bytes] = field(factory=list)
     keep: list[_Result | None] = field(factory=list)
-    """Where each result is remembered, if it is."""
+    """The cache slot for each result; None for a command without a session."""
 
 
 _Answer: TypeAlias = Callable[[], Any]
-"""Gives a result that does not come from the machine; asked after what came before is applied."""
+"""Produces a result without the state machine. It is called after earlier commands are applied."""
 
 
 class Sessions:
     """A `StateMachine` around `machine` in which sessions have their commands applied once.
 
     The limits decide what is remembered and what is refused, so they are part of the replicated
-    state: the same on every server, for the life of the cluster. A snapshot made under others is
-    refused. At most `sessions_max * window_max * result_bytes_max` bytes are remembered; clients
-    that say what they have received keep it far below.
+    state: the same on every server, for the life of the cluster. A snapshot with other limits is
+    refused. At most `sessions_max * window_max * result_bytes_max` bytes are remembered;
+    acknowledgements from clients keep the usual size far lower.
 
     A result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
     `Failed`, or a list, tuple or dict of them. Another one, or a larger one, is replaced by a
@@ -144,16 +144,15 @@ class Sessions:
         """Wrap a machine.
 
         Args:
-            machine: a fresh one; it is given what is in the envelopes.
-            sessions_max: sessions at a time; one more ends the one silent for longest.
-            window_max: numbers from the lowest without an acknowledgement on that may be in use.
-            ttl_ms: longest time to live, in milliseconds of cluster time; a client may ask for
-                less. It should outlast the longest time that the cluster may be without a leader
-                and that a client may be cut off.
-            result_bytes_max: bytes of one remembered result.
+            machine: a state machine in its initial state; it receives the unwrapped commands.
+            sessions_max: the limit on open sessions; one more evicts the least recently active.
+            window_max: the range of unacknowledged sequence numbers per session.
+            ttl_ms: the maximum TTL, in milliseconds of cluster time; a client may ask for less. It
+                should exceed the longest expected outage of the leader or of a client's network.
+            result_bytes_max: the size limit of one cached result.
 
         Raises:
-            ConfigError: a limit makes no sense, or the machine.
+            ConfigError: a limit or the state machine is invalid.
 
         """
         least = {"result_bytes_max": RESULT_BYTES_MIN}
@@ -163,11 +162,11 @@ class Sessions:
                 raise ConfigError(f"{name} is {value}, must be at least {least.get(name, 1)}")
         check_methods(machine)
         self.machine = machine
-        """The machine inside, for reading."""
+        """The wrapped state machine, for reading."""
         self._clock = 0
         """The highest stamp seen, in milliseconds."""
         self._sessions: OrderedDict[int, _Session] = OrderedDict()
-        """By id; the one that was silent for longest is first."""
+        """Sessions by ID, least recently active first."""
         self._deadlines: list[tuple[int, int]] = []
         """A heap of times and ids: no session ends before the time that it has here."""
 
@@ -178,7 +177,7 @@ class Sessions:
 
     @property
     def version(self) -> int:
-        """See `Versioned`: that of the machine inside."""
+        """The version of the wrapped state machine; see `Versioned`."""
         return machine_version(self.machine)
 
     def upgrade(self, version: int) -> None:
@@ -186,7 +185,7 @@ class Sessions:
         upgrade_machine(self.machine, version)
 
     def apply(self, entries: Entries) -> Sequence[Any]:
-        """Apply what is new of a run of commands; return a result for each."""
+        """Apply a run of commands, skipping duplicates; return a result for each."""
         results: Sequence[Any]
         if max(entries.payloads, default=b"") >= MAGIC:  # else none can start with it
             results = self._apply(entries)
@@ -197,7 +196,7 @@ class Sessions:
         return results
 
     def snapshot(self) -> SnapshotData:
-        """The sessions and the machine, in chunks if the machine's is; equal ones, equal bytes."""
+        """Return a canonical snapshot of sessions and machine, in chunks if the machine's is."""
         rows = [
             Row(
                 key,
@@ -213,7 +212,7 @@ class Sessions:
         return table + inside if isinstance(inside, bytes) else chain((table,), inside)
 
     def restore(self, snapshot: bytes) -> None:
-        """Take over the sessions and the machine of a snapshot.
+        """Restore the sessions and the machine of a snapshot.
 
         Raises:
             ValueError: it is damaged, not of a machine with sessions, or made under other limits;
@@ -227,7 +226,7 @@ class Sessions:
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `RestoresInChunks`, and `restore` for what it may raise.
 
-        A machine inside that wants its snapshot in one piece gets it so.
+        If the wrapped machine has no `restore_chunks`, it receives its snapshot in one piece.
         """
         image, rest = self._unpack(session_image.take_table(chunks))
         machine = self.machine
@@ -260,7 +259,7 @@ class Sessions:
             self._sessions[row.id] = _Session(row.ttl_ms, row.heard, row.below, results)
         self._list_deadlines()
 
-    # In runs.
+    # Runs of commands.
 
     def _apply(self, entries: Entries) -> list[Any]:
         results: list[Any] = []
@@ -282,7 +281,7 @@ class Sessions:
         return results
 
     def _flush(self, entries: Entries, run: _Run, results: list[Any]) -> None:
-        """Have the machine apply a run, the first of which has no result yet."""
+        """Apply the pending run of commands, and record their results."""
         if not run.payloads:
             return
         start, stop = len(results), len(results) + len(run.payloads)
@@ -313,11 +312,11 @@ class Sessions:
     # One request.
 
     def _receive(self, index: Index, envelope: bytes) -> _Result | _Answer:
-        """Decide about one envelope: a place for the result of a new command, or an answer."""
+        """Handle an envelope; return a cache slot for a new command, or else a direct answer."""
         try:
             request, key, sequence, below = parse(envelope)
         except ValueError as error:
-            return partial(Failed, f"this envelope is not sound, nothing was applied: {error}")
+            return partial(Failed, f"this envelope is invalid, nothing was applied: {error}")
         if request is Request.OPEN:
             return self._open(index, parse_ttl(envelope))
         if request is Request.CLOSE:
@@ -360,7 +359,7 @@ class Sessions:
         return lambda: opened
 
     def _advance(self, stamp: int) -> None:
-        """Let the cluster clock go on to this time; end the sessions that it leaves behind."""
+        """Advance the cluster clock to this time, and expire sessions."""
         self._clock = max(self._clock, stamp)
         deadlines = self._deadlines
         while deadlines and deadlines[0][0] < self._clock:
@@ -378,7 +377,7 @@ class Sessions:
 
 
 def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:
-    """What is kept of a result that cannot be."""
+    """Return the placeholder for a result that cannot be cached."""
     if isinstance(answer, Failed):
         reason = f"{answer.reason}".encode(errors="replace")[: RESULT_BYTES_MIN // 2]
         return Failed(reason.decode(errors="ignore"))
@@ -388,7 +387,7 @@ def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:
 
 
 def _nothing() -> None:
-    """Nothing more to say."""
+    """Return the empty result of a keepalive or a close request."""
 
 
 def _expired() -> Failed:

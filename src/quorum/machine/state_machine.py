@@ -1,8 +1,8 @@
-"""What an application hands to `quorum`: a state machine, and what it must promise.
+"""The state machine interface that an application implements.
 
-The log decides; the machine computes. Given the same commands in the same order every replica must
-reach the same state and give the same results, so a machine reads no clock, no random source and no
-file: the time it may use is in the run (`Entries.stamps`), and so is each command's index.
+Given the same commands in the same order every replica must reach the same state and give the same
+results, so a machine reads no clock, no random source and no file: the time it may use is in the
+run (`Entries.stamps`), and so is each command's index.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ SnapshotData: TypeAlias = bytes | Iterable[bytes]
 
 
 class StateMachine(Protocol):
-    """A replicated state machine, fed in runs."""
+    """A replicated state machine that applies commands in runs (batches of consecutive entries)."""
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, in order; return one result for each.
 
-        A result that is a `Failed` is raised as `CommandFailed` to whoever proposed the command.
-        Raising from here means that the machine itself is broken: the server stops.
-        Runs are cut differently on different replicas, so a result may depend on the commands and
+        A result that is a `Failed` is raised as `CommandFailed` to the caller that proposed the
+        command. Raising from here means that the machine itself is broken: the server stops. Runs
+        are split differently on different replicas, so a result may depend on the commands and
         their order only, never on where a run begins.
         """
         ...
@@ -45,9 +45,9 @@ class StateMachine(Protocol):
 
         Nothing is applied until this returns, so it should be quick. A large state is returned as
         an iterator of chunks, a generator for instance, which is consumed in a worker thread while
-        `apply` and `restore` go on. It must not see what they do: let it hold copies, or references
-        to what never changes once it is made (copy on write). Where the chunks are cut means
-        nothing. An error in it stops the server, as one from here does.
+        `apply` and `restore` continue. It must not see their changes: let it hold copies, or
+        references to immutable data (copy on write). Chunk boundaries do not matter. An error in it
+        stops the server, as one from here does.
         """
         ...
 
@@ -58,23 +58,23 @@ class StateMachine(Protocol):
 
 @runtime_checkable
 class RestoresInChunks(Protocol):
-    """What a `StateMachine` has, too, if it need not see a large snapshot in one piece."""
+    """An optional interface of a `StateMachine` that restores large snapshots incrementally."""
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """Read a snapshot, make a new state of it, and return what puts that in place.
+        """Build a new state from a snapshot, and return a function that installs it.
 
         This is called instead of `restore`, in a worker thread, while readers look at the machine:
-        it must not touch the present state. What it returns is called in the server's own thread.
-        Chunks are cut otherwise than they were made.
+        it must not touch the present state. The returned function is called in the server's own
+        thread. Chunk boundaries may differ from those of `snapshot`.
         """
         ...
 
 
 @runtime_checkable
 class Versioned(Protocol):
-    """What a `StateMachine` has, too, if what commands mean changes from release to release.
+    """An optional interface of a `StateMachine` whose commands change between releases.
 
-    A machine without it is at version 1. See `Server.upgrade` for how a cluster goes on.
+    A machine without it is at version 1. See `Server.upgrade` for rolling upgrades.
     """
 
     @property
@@ -83,25 +83,25 @@ class Versioned(Protocol):
         ...
 
     def upgrade(self, version: int) -> None:
-        """Go by the rules of this version from now on; a fresh machine goes by those of 1.
+        """Switch to the behaviour of this version. A new state machine starts at version 1.
 
         Called at the same entry on every replica, and before `restore` with the version at which
-        the snapshot was taken; possibly with the version that is in force already. It may change
-        the state, as a command would: alike everywhere.
+        the snapshot was taken; possibly with the current version. It may change the state
+        deterministically, like a command.
         """
         ...
 
 
 def check_methods(machine: StateMachine) -> None:
-    """Raise `ConfigError` for what type checkers would find: no machine, or one that is async."""
+    """Raise `ConfigError` if a method of `StateMachine` is missing or async."""
     if isinstance(machine, type):
         raise ConfigError(f"the machine is the class {machine.__name__}: give an object of it")
     for name in ("apply", "snapshot", "restore", "command"):
         method = getattr(machine, name, None)
         if inspect.iscoroutinefunction(method):
             raise ConfigError(
-                f"{type(machine).__name__}.{name} is async, but a machine cannot wait: do what "
-                f"takes time first, then propose a command with what came of it"
+                f"{type(machine).__name__}.{name} is async, but a machine cannot wait: do the "
+                "slow work first, then propose a command with its result"
             )
         if method is None and name != "command":
             raise ConfigError(f"{type(machine).__name__} has no `{name}`: see quorum.StateMachine")
@@ -113,26 +113,26 @@ def machine_version(machine: StateMachine) -> int:
 
 
 def upgrade_machine(machine: StateMachine, version: int) -> None:
-    """Have a machine go by the rules of a version, if it knows of versions."""
+    """Switch a state machine to a version, if it is `Versioned`."""
     if isinstance(machine, Versioned):
         machine.upgrade(version)
 
 
-def go_by(machine: StateMachine, version: int, index: Index) -> None:
-    """Have a machine go by a version from the entry at `index` on, or raise `MachineTooOld`."""
+def switch_version(machine: StateMachine, version: int, index: Index) -> None:
+    """Switch to a version at the entry `index`; raise `MachineTooOld` if it is unsupported."""
     understood = machine_version(machine)
     if version > understood:
         raise MachineTooOld(
-            f"from entry {index} on the cluster goes by version {version} of the machine's "
-            f"commands, the machine here understands version {understood}: this server stops, "
-            f"nothing was applied by wrong rules; install the newer release, then restart it"
+            f"from entry {index} on the cluster uses version {version} of the machine's commands, "
+            f"the machine here understands version {understood}: this server stops, nothing was "
+            "applied with the wrong version; install the newer release, then restart it"
         )
     upgrade_machine(machine, version)
 
 
 @frozen
 class Failed:
-    """A command's result that says: it was applied, and what it asked for was refused."""
+    """The result of a command that the state machine rejected; callers get `CommandFailed`."""
 
     reason: str
 
@@ -144,7 +144,7 @@ class SessionEnded(Failed):
 
 @frozen
 class WithoutResult:
-    """A command's result that says: it was applied, but what came of it cannot be kept or sent."""
+    """A placeholder for the result of an applied command that cannot be cached or serialized."""
 
     reason: str
 
@@ -161,10 +161,10 @@ def succeeded(result: Any) -> Any:
 
 
 class CommandMachine(ABC):
-    """A state machine fed command by command: simpler to write, a little slower.
+    """A state machine that applies one command at a time. It is simpler, but a little slower.
 
-    An exception from `command` becomes a `Failed` result, the same on every replica, and stops
-    nobody; a command that raises must have changed nothing.
+    An exception from `command` becomes a `Failed` result, the same on every replica, and does not
+    stop the server; a command that raises must have changed nothing.
     """
 
     @abstractmethod
@@ -191,7 +191,7 @@ class CommandMachine(ABC):
 
 
 def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:
-    """Restore a machine in the way that it likes best."""
+    """Restore a state machine, with `restore_chunks` if it has that method."""
     if isinstance(machine, RestoresInChunks):
         pieces = (snapshot[at : at + 1000] for at in range(0, len(snapshot), 1000))
         machine.restore_chunks(pieces)()

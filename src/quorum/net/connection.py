@@ -37,7 +37,7 @@ MAGIC = b"QRM1"
 """The first bytes of every connection, so that one port can serve several protocols."""
 
 TLS_HANDSHAKE = b"\x16\x03"
-"""How TLS begins (RFC 8446, 5.1): as a frame's length this would be more than a Hello has."""
+"""The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""
 
 HELLO_BYTES_MAX = 1024
 """Size of the largest handshake that is read."""
@@ -171,7 +171,7 @@ class Connection:
             self._part_received()
 
     async def _drain(self, data: bytes | memoryview) -> None:
-        """Send the rest, and what has gathered behind it, until nothing is left."""
+        """Send the outbox until it is empty."""
         try:
             while data:
                 await self._stream.send_all(data)
@@ -188,15 +188,15 @@ async def greet(
 ) -> tuple[Hello, FrameReader]:
     """The dialler's side of the handshake; `limit` is for the frames that follow.
 
-    `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs
-    elsewhere.
+    `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs to
+    another cluster.
     """
     if isinstance(stream, trio.SocketStream):
         tune(stream)
     await stream.send_all(magic + frame(encode_hello(ours)))
     reader = FrameReader(limit=HELLO_BYTES_MAX)
     bodies: list[bytes] = []
-    while not bodies:  # nothing but its Hello: it may have more to say at once
+    while not bodies:  # read only the Hello, because messages may follow immediately
         bodies = reader.feed(await _receive_some(stream, reader.missing) or _cut())
     return decode_hello(bodies[0], ours=ours), FrameReader(limit=limit)
 
@@ -204,10 +204,12 @@ async def greet(
 async def welcome(
     stream: Stream, ours: Hello, *, limit: int, names: Collection[str] | None = None
 ) -> tuple[Hello, FrameReader]:
-    """The acceptor's side of the handshake; `names` are those in a certificate, behind the magic.
+    """The acceptor's side of the handshake.
 
-    A caller from elsewhere gets our Hello, too: so both logs say what is wrong. One that uses a
-    name which is not its own gets nothing.
+    With TLS, `names` are those in the peer's certificate, and the magic was already read.
+
+    A peer of another cluster gets our Hello too, so that both ends can log the mismatch. A peer
+    whose name is not in its certificate gets no reply.
     """
     start = b""
     if isinstance(stream, trio.SocketStream):
@@ -230,7 +232,7 @@ async def welcome(
 
 
 async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
-    """Read the magic, in `limit` bytes at most; return what came behind it."""
+    """Read at most `limit` bytes, check the magic, and return the bytes after it."""
     start = b""
     while len(start) < len(MAGIC):
         data = await stream.receive_some(limit - len(start))
@@ -264,5 +266,5 @@ async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> byte
 
 
 def tune(stream: trio.SocketStream) -> None:
-    """Send small frames at once."""
+    """Disable Nagle's algorithm, so that small frames are sent immediately."""
     stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

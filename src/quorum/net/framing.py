@@ -2,8 +2,8 @@
 
     length u32 · CRC-32 of the body u32 · body          (little-endian)
 
-The checksum is there because TCP's has 16 bits, and a snapshot may be large; it costs some 0.2 µs
-a KiB. What a body means is `quorum.net.wire`'s business.
+The checksum is there because TCP's has 16 bits, and a snapshot may be large; it costs some 0.2 µs a
+KiB. `quorum.net.wire` defines the bodies.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def frame(body: bytes) -> bytes:
 
 
 class FrameReader:
-    """Cuts a stream of bytes into the bodies of its frames. After an error it is of no more use."""
+    """Splits a byte stream into frame bodies. It must not be used after an error."""
 
     def __init__(self, *, limit: int = FRAME_BYTES_MAX) -> None:
         self._buffer = bytearray()
@@ -33,7 +33,7 @@ class FrameReader:
 
     @property
     def buffered(self) -> int:
-        """Bytes of an unfinished frame; at the end of a stream anything but 0 is a cut."""
+        """The size of the incomplete frame; if it is not 0 at EOF, the stream was truncated."""
         return len(self._buffer)
 
     @property

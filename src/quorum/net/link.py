@@ -1,7 +1,7 @@
-"""What a server needs of a network, and what a network needs of a server.
+"""The interfaces between a server and its transport.
 
-A link may lose, repeat and reorder messages; Raft repairs. It must not block: a message that finds
-no room is dropped. Snapshots are too big for that and travel on their own, with an answer.
+A link may lose, duplicate and reorder messages, which Raft tolerates. It must not block, so it
+drops messages when its queue is full. Snapshots use a separate, acknowledged transfer.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ class Receiver(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """What the link tells others in each handshake."""
+        """The server ID and cluster ID that the link sends in each handshake."""
         ...
 
     def received(self, events: Sequence[Received]) -> None:
-        """Take what one read brought, in order. Never blocks."""
+        """Accept a batch of received messages, in order. Never blocks."""
         ...
 
     def part_received(self, peer: NodeId) -> None:
@@ -38,13 +38,13 @@ class Receiver(Protocol):
         ...
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
-        """Begin to take a snapshot, a piece at a time; whoever asked discards it in the end."""
+        """Start receiving a snapshot in chunks. The caller must call its `discard` at the end."""
         ...
 
     async def snapshot_received(
         self, sender: NodeId, message: InstallSnapshot, snapshot: IncomingSnapshot
     ) -> None:
-        """Take a whole snapshot; it is durable here when this returns, and nowhere if it raises."""
+        """Save a complete snapshot. It is durable on return, and discarded after an error."""
         ...
 
 

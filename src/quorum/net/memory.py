@@ -1,4 +1,4 @@
-"""A network inside one process, for tests and for embedding: it can be slow, lossy, cut and healed.
+"""An in-process network for tests and embedding, with optional delay, loss and partitions.
 
 With `delay=0` a message is in the receiver's inbox before `send` returns; with a delay it arrives
 that many seconds later by trio's clock, so that tests under `trio.testing.MockClock` are exact.
@@ -32,7 +32,7 @@ class MemoryNetwork:
         self.delay = delay
         """Seconds that a message travels; may be changed at any time."""
         self.loss = loss
-        """Chance that a message is lost, 0 to 1; may be changed at any time. Snapshots are not."""
+        """The probability of losing a message, from 0 to 1. Snapshots are never lost this way."""
         self._random = random or Random(0)
         self._links: dict[NodeId, MemoryLink] = {}
         self._cut: dict[tuple[NodeId, NodeId], None] = {}
@@ -105,7 +105,7 @@ class MemoryLink:
 
     @property
     def identity(self) -> Identity:
-        """What the server at this end says of itself; see `Receiver.identity`."""
+        """The identity of the server at this end; see `Receiver.identity`."""
         return self.receiver.identity if self.receiver is not None else ANONYMOUS
 
     def _reach(self, name: NodeId) -> MemoryLink | None:
@@ -136,7 +136,7 @@ class MemoryLink:
                 peer.deliver((Received(self.id, send.message, self.identity),))
 
     def deliver(self, events: Iterable[Received]) -> None:
-        """Let these arrive here, after the network's delay."""
+        """Deliver these messages after the network's delay."""
         if self._network.delay == 0.0 and not self._travelling:
             assert self.receiver is not None, "reach() found this link running"
             self.receiver.received(tuple(events))
@@ -160,10 +160,10 @@ class MemoryLink:
             for offset in range(0, snapshot.size, CHUNK_BYTES):
                 await incoming.write(await snapshot.read(offset, CHUNK_BYTES))
             await receiver.snapshot_received(self.id, message, incoming)
-        except QuorumError as error:  # theirs: it must not stop us
+        except QuorumError as error:  # the receiver's error must not stop the sender
             raise ConnectionError(f"{to} could not take the snapshot: {error}") from error
         finally:
             incoming.discard()
 
     def learn(self, peer: NodeId, address: str) -> None:
-        """Addresses mean nothing here: names do."""
+        """Do nothing, because this network routes by name."""

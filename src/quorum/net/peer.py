@@ -1,4 +1,4 @@
-"""What a server keeps about another one: its address, open connections and waiting frames."""
+"""The connection state of a peer: its address, open connections and queued frames."""
 
 from __future__ import annotations
 

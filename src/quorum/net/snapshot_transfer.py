@@ -1,13 +1,12 @@
-"""A snapshot's way from one server to another, on a connection of its own.
+"""Resumable snapshot transfer between two servers, on a dedicated connection.
 
     sender: InstallSnapshot      receiver: chunk(offset: what it has, data: its digest)
     sender: chunks from there on, or from 0
     receiver, once all of it is durable: an empty chunk at the end, as a receipt
 
 When a transfer breaks off, the receiver keeps what it has on its disk, and the next one from the
-same sender with the same mark goes on there; the digest (SHA-256) makes sure that both mean the
-same bytes. A sender that is told to may go slowly, so that a snapshot does not take a link away
-from the log.
+same sender with the same mark resumes there; the digest (SHA-256) makes sure that both mean the
+same bytes. An optional rate limit leaves bandwidth for log replication.
 
 In memory there are a few chunks at either end. On the receiver's disk there is the beginning of one
 interrupted transfer at most.
@@ -49,34 +48,34 @@ SAVE_MAX = 120.0
 """Seconds that the receiver may take to make the snapshot durable."""
 
 RATE_MIN = 1024
-"""Bytes per second: the slowest that a transfer may be told to be."""
+"""The lowest allowed rate limit, in bytes per second."""
 
 _DIGEST_BYTES = sha256().digest_size
 
 
 @define(eq=False)
 class Partial:
-    """What has come of one snapshot."""
+    """The received part of one snapshot."""
 
     sender: NodeId
     mark: SnapshotMark
     data: IncomingSnapshot
     digest: Any = field(factory=sha256)
-    """Of `data`, carried on with every chunk."""
+    """The running hash of `data`."""
 
     async def begin_anew(self, receiver: Receiver) -> None:
-        """Forget what has come."""
+        """Discard the received data."""
         self.data.discard()
         self.data, self.digest = await receiver.receive_snapshot(self.mark), sha256()
 
     async def add(self, data: bytes) -> None:
-        """Take the next bytes."""
+        """Append the next bytes."""
         await self.data.write(data)
         self.digest.update(data)
 
 
-class Shelf:
-    """Keeps the beginning of the transfer that was interrupted last, and of no other."""
+class ResumeCache:
+    """Keeps the data of the most recently interrupted transfer, so that it can be resumed."""
 
     def __init__(self) -> None:
         self.kept: Partial | None = None
@@ -87,7 +86,7 @@ class Shelf:
         self.kept = partial
 
     def take(self, sender: NodeId, mark: SnapshotMark) -> Partial | None:
-        """What there is of this snapshot from this sender: all of it is the caller's now."""
+        """Remove and return the partial snapshot, if it matches this sender and mark."""
         kept = self.kept
         if kept is None or (kept.sender, kept.mark) != (sender, mark):
             return None
@@ -138,11 +137,11 @@ async def receive(
     reader: FrameReader,
     sender: NodeId,
     receiver: Receiver,
-    shelf: Shelf,
+    resume_cache: ResumeCache,
     *,
     identity: Identity = ANONYMOUS,
 ) -> None:
-    """Take in a snapshot, hand it over, and give the receipt; what is interrupted is shelved."""
+    """Receive, save and acknowledge a snapshot. Keep the partial data if the transfer fails."""
     with _fail_after(STALL_MAX, "the sender sends no more"):
         bodies = await read_bodies(stream, reader)
     message = _announced(bodies.pop(0))
@@ -150,7 +149,7 @@ async def receive(
         raise ProtocolError("the sender did not wait to hear where to begin")
     receiver.received((Received(sender, message, identity),))
     mark = message.mark
-    partial = shelf.take(sender, mark)
+    partial = resume_cache.take(sender, mark)
     if partial is None:
         partial = Partial(sender, mark, await receiver.receive_snapshot(mark))
     interrupted = False
@@ -164,7 +163,7 @@ async def receive(
         await stream.send_all(frame(encode_chunk(SnapshotChunk(total, total, b""))))
     finally:
         if interrupted:
-            shelf.put(partial)
+            resume_cache.put(partial)
         else:
             partial.data.discard()
 
@@ -172,7 +171,7 @@ async def receive(
 async def _agreed_start(
     stream: trio.abc.Stream, reader: FrameReader, snapshot: StoredSnapshot
 ) -> int:
-    """Where to begin: behind what the receiver has, if that is the beginning of this snapshot."""
+    """Return the resume offset: the receiver's size if its digest matches, or else 0."""
     with _fail_after(STALL_MAX, "the receiver does not say where to begin"):
         bodies = await read_bodies(stream, reader)
     offer = decode_chunk(bodies[0])
@@ -190,9 +189,9 @@ async def _agreed_start(
 async def _collect(
     stream: trio.abc.Stream, reader: FrameReader, partial: Partial, receiver: Receiver
 ) -> int:
-    """Say what is there, and add chunks until the snapshot is whole; return its size.
+    """Send the resume offset, receive the remaining chunks, and return the snapshot's size.
 
-    A sender that begins at 0 begins anew.
+    If the sender starts at offset 0, the partial data is discarded.
     """
     have, digest = partial.data.size, partial.digest.digest()
     offer = SnapshotChunk(have, have + len(digest), digest)
@@ -226,7 +225,7 @@ def _announced(body: bytes) -> InstallSnapshot:
 
 @contextmanager
 def _fail_after(seconds: float, complaint: str) -> Iterator[None]:
-    """As `trio.fail_after`, but the error says what did not happen."""
+    """Like `trio.fail_after`, but raise an error with a descriptive message."""
     try:
         with trio.fail_after(seconds):
             yield

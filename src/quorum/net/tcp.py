@@ -138,7 +138,7 @@ class TcpLinks:
         self._accepted = 0
         self._snapshots = 0
         self._snapshot_rate = snapshot_rate
-        self._shelf = transfer.Shelf()
+        self._resume_cache = transfer.ResumeCache()
 
     @property
     def address(self) -> str:
@@ -175,7 +175,7 @@ class TcpLinks:
                 await trio.serve_listeners(self._serve, listeners, handler_nursery=nursery)
         finally:
             self._nursery = self._receiver = self._address = None
-            self._shelf.clear()
+            self._resume_cache.clear()
             for peer in self._peers.values():
                 peer.dialling = False
 
@@ -249,16 +249,16 @@ class TcpLinks:
                 await self._receive_snapshot(stream, reader, hello)
             else:
                 peer = self._peers.setdefault(hello.sender, Peer(hello.sender))
-                await self._converse(stream, reader, peer, hello.identity)
+                await self._exchange_messages(stream, reader, peer, hello.identity)
         except trio.TooSlowError:
-            self._tell_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
+            self._log_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
-            self._tell_closed(caller, str(error))
+            self._log_closed(caller, str(error))
         finally:
             self._accepted -= 1
             await trio.aclose_forcefully(raw)
 
-    def _tell_closed(self, caller: str, why: str) -> None:
+    def _log_closed(self, caller: str, why: str) -> None:
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
         tell(WARNING, "connection_closed", text, server=self.id, peer=caller, error=why)
 
@@ -285,22 +285,22 @@ class TcpLinks:
                 reader,
                 hello.sender,
                 self._receiver,
-                self._shelf,
+                self._resume_cache,
                 identity=hello.identity,
             )
         finally:
             self._snapshots -= 1
-            kept = self._shelf.kept
+            kept = self._resume_cache.kept
             if kept is not None and kept.sender == hello.sender and self._nursery is not None:
                 self._nursery.start_soon(self._forget, kept)
 
     async def _forget(self, partial: transfer.Partial) -> None:
-        """Do not keep what nobody goes on with."""
+        """Discard a partial snapshot whose transfer is not resumed in time."""
         await trio.sleep(PARTIAL_SECONDS_MAX)
-        if self._shelf.kept is partial:
-            self._shelf.clear()
+        if self._resume_cache.kept is partial:
+            self._resume_cache.clear()
 
-    async def _converse(
+    async def _exchange_messages(
         self, stream: Stream, reader: FrameReader, peer: Peer, identity: Identity
     ) -> None:
         """Exchange messages until the connection ends."""
@@ -357,7 +357,7 @@ class TcpLinks:
                 async with stream:
                     text = "%(server)s is connected to %(peer)s"
                     tell(INFO, "connected", text, server=self.id, peer=peer.name)
-                    await self._converse(stream, reader, peer, hello.identity)
+                    await self._exchange_messages(stream, reader, peer, hello.identity)
             except (OSError, QuorumError) as error:
                 self._log_unreachable(peer, str(error))
                 if peer.checks and _is_refusal(error):

@@ -1,8 +1,8 @@
-"""What travels between two servers, as bytes: the handshake, the messages and snapshot chunks.
+"""The wire format of the handshake, the messages and snapshot chunks.
 
 A connection is a sequence of frames (`quorum.net.framing`), each with one body of this module. The
-first one each way is a `Hello`; what follows is its purpose: messages, or one `InstallSnapshot`
-and its chunks. A body is version u8 · type u8 · fields.
+first one each way is a `Hello`; its purpose decides what follows: messages, or one
+`InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
 
 Every type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons, and nothing is guessed or coerced: a body is exactly what `encode` makes, or it is a
@@ -55,7 +55,7 @@ from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
 
 VERSION = 3
-"""Of this protocol; servers of different versions refuse each other in the handshake."""
+"""The protocol version. Servers of different versions refuse each other in the handshake."""
 
 NAME_BYTES_MAX = 255
 """UTF-8 bytes in the name of a server or cluster."""
@@ -68,7 +68,7 @@ COMMANDS_MAX = 1 << 16
 
 
 class Purpose(IntEnum):
-    """What a connection is for."""
+    """The type of traffic on a connection."""
 
     MESSAGES = 0
     SNAPSHOT = 1
@@ -95,7 +95,7 @@ class SnapshotChunk:
     data: bytes
 
 
-# Types of bodies. A number that was given once keeps its meaning for ever.
+# Message types. Never reuse a number.
 _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY = 9, 10
@@ -121,11 +121,11 @@ def encode(message: Message) -> bytes:
     try:
         return _encode(message)
     except (struct.error, ValueError) as error:
-        raise ProtocolError(f"this message cannot be sent, nothing was: {error}") from error
+        raise ProtocolError(f"this message cannot be encoded and was not sent: {error}") from error
 
 
 def decode(data: bytes) -> Message:
-    """The message that `encode` made this body of; ProtocolError for any other bytes."""
+    """Decode the output of `encode`; raise ProtocolError for any other input."""
     if len(data) < _HEAD.size:
         raise ProtocolError(f"a message of {len(data)} bytes is cut short")
     version, type_ = data[0], data[1]
@@ -200,7 +200,7 @@ def _read_append_entries(data: bytes) -> AppendEntries:
 def _read_append_reply(data: bytes) -> AppendReply:
     _, _, term, round_, known, index, *hint, version, promise = _APPEND_REPLY_BODY.unpack(data)
     if isnan(promise):
-        raise ValueError("a promise ends at some time, or there is none")
+        raise ValueError("a lease promise must be finite or absent")
     hint_index, hint_term = hint
     match = _optional(known, index)
     return AppendReply(term, round_, match, hint_index, hint_term, version, promise)
@@ -245,7 +245,7 @@ def _read_forward(data: bytes) -> Forward:
     _, _, term, context, kind, known, expected = _FORWARD_BODY.unpack_from(data)
     run = unpack(data[_FORWARD_BODY.size :])
     if run.first != 1 or any(run.kinds) or any(run.terms) or any(run.stamps) or not run:
-        raise ValueError("requests on their way to the leader have no place in a log yet")
+        raise ValueError("forwarded requests must not have a log position")
     if kind != Kind.COMMAND:
         (payload,) = run.payloads
         _READ_CHANGE[kind](payload)
@@ -287,8 +287,8 @@ def encode_hello(hello: Hello) -> bytes:
 def decode_hello(data: bytes, *, ours: Hello) -> Hello:
     """The handshake in this body.
 
-    Raise ProtocolError if it is none, and `WrongCluster` if its sender belongs to another cluster
-    than we do, or speaks another version.
+    Raise ProtocolError if it is invalid, and `WrongCluster` if its sender belongs to another
+    cluster than we do, or speaks another version.
     """
     if len(data) >= _HEAD.size and data[1] == _HELLO and data[0] != VERSION:
         raise WrongCluster(
@@ -344,7 +344,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 def frame_bytes_max(config: Config) -> int:
     """The longest body that a server with these settings sends: what its peers should accept."""
     payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
-    # 5 bytes an entry, and 24 more if all terms, stamps differ: those of a `Forward` do not.
+    # An entry takes 5 bytes, plus 24 if all terms and stamps differ. In a `Forward` they do not.
     columns = max(32 * config.entries_max, 5 * COMMANDS_MAX)
     return min(FRAME_BYTES_MAX, payload + columns + MEMBERS_BYTES_MAX)
 

@@ -1,7 +1,7 @@
 """Storage of the state that a server must not lose: term, vote, log and the newest snapshot.
 
 `Storage` is the protocol. `JournalStorage` stores on disk, `MemoryStorage` in memory. A storage
-makes no decisions: it carries out orders, in the given order, and returns when they are durable.
+makes no decisions: it performs writes in the given order, and returns when they are durable.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ CHUNK_BYTES = 1 << 20
 """Snapshots are read from a storage in chunks of so many bytes."""
 
 SPARE_SNAPSHOTS_MAX = 2
-"""The number of snapshots that a storage keeps although they are not in force: the newest one of
-this server, and a received one. They come into force soon, or never."""
+"""The number of snapshots kept in addition to the current one: the newest local snapshot and a
+received one. Either may become current soon."""
 
 
 def new_server_id(random: Random | None = None) -> ServerId:
@@ -79,9 +79,9 @@ class IncomingSnapshot(Protocol):
 class Storage(Protocol):
     """The storage of one server. `trim` and the methods for snapshots may overlap with `persist`.
 
-    A storage keeps no more than it needs: when a snapshot comes into force, older snapshots are
-    deleted, and so is the part of the log that it has replaced. Of the snapshots that are
-    not in force it keeps the newest `SPARE_SNAPSHOTS_MAX`.
+    A storage keeps no more than it needs: when a snapshot becomes current, older snapshots are
+    deleted, and so is the part of the log that it has replaced. Of the other snapshots it keeps the
+    newest `SPARE_SNAPSHOTS_MAX`.
     """
 
     async def load(self) -> Recovered:
@@ -93,16 +93,16 @@ class Storage(Protocol):
         ...
 
     def persist_nowait(self, order: Persist) -> bool:
-        """Make an order durable if that takes less time than a task switch; else return False.
+        """Make a write durable if that takes less time than a task switch; else return False.
 
-        The event loop stands still meanwhile, so a storage must limit this time, also when its disk
-        stalls. After False the driver calls `persist` with a batch that begins with this order.
+        The event loop is blocked meanwhile, so a storage must limit this time, also when its disk
+        stalls. After False the driver calls `persist` with a batch that begins with this write.
         False is always a correct answer.
         """
         ...
 
     async def persist(self, batch: Sequence[Persist]) -> None:
-        """Make a batch of orders durable before returning, with one write and one sync.
+        """Make a batch of `Persist` effects durable before returning, with one write and one sync.
 
         After an error no later call may succeed: a failed sync may have dropped data that a second
         sync would report as written.
@@ -110,10 +110,10 @@ class Storage(Protocol):
         ...
 
     async def save_snapshot(self, mark: SnapshotMark, data: SnapshotData) -> None:
-        """Make a snapshot durable beside the log.
+        """Make a snapshot durable, without changing the log.
 
-        It comes into force by `trim` (a snapshot of this server) or by `Persist.reset` (one that
-        the leader sent); until then `load` returns the older one. Chunks are consumed in a worker
+        It becomes current by `trim` (a snapshot of this server) or by `Persist.reset` (one that the
+        leader sent); until then `load` returns the older one. Chunks are consumed in a worker
         thread, and are never in memory all at once. An error that they raise is raised here. Raise
         `SnapshotFailed` if the snapshot was not saved and nothing else has changed; any other error
         stops the server.
@@ -129,7 +129,7 @@ class Storage(Protocol):
         ...
 
     async def trim(self, order: Trim) -> None:
-        """Bring a snapshot of this server into force; delete older ones, and old log entries."""
+        """Make a local snapshot the current one; delete older snapshots and old log entries."""
         ...
 
     async def close(self) -> None:

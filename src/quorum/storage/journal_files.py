@@ -157,7 +157,7 @@ class JournalFiles:
         return seconds
 
     def trim(self, order: Trim) -> bool:
-        """Make a snapshot of this server durable as the one in force; return False if it is old.
+        """Durably make a local snapshot the current one; return False if it is outdated.
 
         Then `delete_unneeded` has work to do.
         """
@@ -265,7 +265,7 @@ class JournalFiles:
         )
 
     def _begin(self, recovery: Recovery) -> None:
-        """Everything was read: from here on the directory changes."""
+        """Start writing, after recovery has read everything."""
         disk, layout = self._disk, self._layout
         self._outline, self._founded = recovery.replay.outline, recovery.founded
         self._segments = recovery.segments
@@ -330,7 +330,7 @@ class JournalFiles:
             chain_end=chain_end,
             fill_bytes=fill_bytes,
         )
-        if before is not None:  # the new opening proves where it ends: what is behind may go
+        if before is not None:  # the new opening records its end, so it can be truncated
             before.close()
             old = self._segments[-1] = evolve(self._segments[-1], size=before.offset)
             self._disk.truncate(layout.directory / segment_name(old.number), old.size)
@@ -353,7 +353,7 @@ class JournalFiles:
     # Snapshots.
 
     def _check_saved(self, mark: SnapshotMark) -> None:
-        """Refuse to bring a missing snapshot into force: the log before it would be deleted."""
+        """Refuse to make a missing snapshot current, because the log before it would be deleted."""
         if mark.index > 0 and snapshot_name(mark) not in self._disk.names(self._layout.directory):
             raise StorageError(f"the snapshot at index {mark.index} was not saved")
 

@@ -1,4 +1,4 @@
-"""A storage on disk: a journal in segments, with snapshots beside it.
+"""Disk storage that consists of a segmented journal and snapshot files.
 
 Each batch of `Persist`s is one record, one write and one sync, so term, vote, a truncation and new
 entries become durable together or not at all. `quorum.storage.journal_files` does this; here each
@@ -61,7 +61,7 @@ PROBE_WRITES = 64
 measured durations include the time in which the thread waits for the interpreter."""
 
 CLOSE_SECONDS_MAX = 10.0
-"""`close` waits so long for a write under way. After that the thread closes the files alone."""
+"""Seconds that `close` waits for a pending write. After that the thread closes the files itself."""
 
 _STEP = 1.25  # each write changes the estimated duration by this factor, so it follows the median
 

@@ -1,4 +1,4 @@
-"""The bodies of a journal's records: what they say, as values and as bytes. No I/O.
+"""The bodies of journal records, as values and as bytes. No I/O.
 
     opening    kind u8 · version u8 · names · founding · hard state · log · mark
     names      of the server and of the cluster, and the server ID
@@ -9,7 +9,7 @@
     log        first u64 · base term u64 · last u64
     trim       first u64 · base term u64 · mark
 
-A segment opens with who owns it and where the storage stood, so that the segments before it can be
+A segment opens with its owner and a summary of the state, so that the segments before it can be
 deleted when their entries are no longer needed. A write is everything that one `persist` was given:
 term, vote and entries in one record, so a crash leaves all of it or nothing. Names and votes are
 UTF-8 with their length before them (u16; 0xffff: none). All numbers are little-endian.
@@ -29,7 +29,7 @@ from quorum.core.messages import Members, NodeId, Term
 from quorum.storage.replay import Outline
 
 VERSION = 3
-"""Of the journal's format."""
+"""The version of the journal's format."""
 
 NAME_BYTES_MAX = 255
 
@@ -60,7 +60,7 @@ class Opening:
 
 @frozen
 class Write:
-    """What one call of `persist`, or of `trim`, made durable."""
+    """The record of one call of `persist` or `trim`."""
 
     orders: tuple[Persist | Trim, ...]
 
@@ -107,7 +107,7 @@ def pack_trim(order: Trim, *, term: Term, vote: NodeId | None) -> bytes:
 
 
 def unpack_body(data: bytes) -> Body:
-    """What `pack_opening`, `pack_write` or `pack_trim` made these bytes of; else ValueError."""
+    """Decode an opening, a write or a trim; raise ValueError for any other input."""
     try:
         if data[:1] == bytes([_OPENING]):
             return _unpack_opening(data)
@@ -134,7 +134,7 @@ def _unpack_opening(data: bytes) -> Opening:
     first, base_term, last = _LOG.unpack_from(data, offset)
     mark = unpack_mark(data[offset + _LOG.size :])
     if node is None or cluster is None:
-        raise ValueError("a segment belongs to nobody")
+        raise ValueError("a segment has no owner")
     outline = Outline(term, vote, mark, first, base_term, last, server_id or "")
     return Opening(node, cluster, outline, founded)
 

@@ -97,9 +97,11 @@ def _recover(
         if not recovery.segments:
             recovery.replay, recovery.founded = Replay(opening.outline), opening.founded
         elif opening.outline != recovery.replay.outline:
-            raise corrupt(segment.name, 0, "it does not open with the state the last one left")
+            raise corrupt(
+                segment.name, 0, "its opening does not match the previous segment's state"
+            )
         elif opening.founded != recovery.founded:
-            raise corrupt(segment.name, 0, "it is of a cluster with another beginning")
+            raise corrupt(segment.name, 0, "its cluster was bootstrapped with other members")
         last_index = opening.outline.last
         last = _replay(segment, record, recovery)
         recovery.segments.append(SegmentSummary(segment.number, last_index, last.stop))

@@ -1,8 +1,7 @@
-"""What a history of `Persist` and `Trim` amounts to: the state that a storage gives back.
+"""Replays `Persist` and `Trim` effects to compute the state that a storage recovers.
 
-This is the meaning of a journal, without its bytes, and all there is to a memory storage. The log
-is kept as the runs that were written, so taking one more costs the same however long the log is;
-`recovered` joins them.
+The journal uses this for recovery, and the memory storage for all its state. The log is kept as the
+runs that were written, so an append takes constant time; `recovered` joins them.
 """
 
 from __future__ import annotations
@@ -24,16 +23,16 @@ class Outline:
     vote: NodeId | None = None
     mark: SnapshotMark = field(factory=SnapshotMark)
     first: Index = 1
-    """Where the log begins."""
+    """The first index of the log."""
     base_term: Term = 0
     """The term of the entry before `first`."""
     last: Index = 0
-    """Where the log ends; `first - 1` when it is empty."""
+    """The last index of the log; `first - 1` if it is empty."""
     server_id: ServerId = ""
     """Identifies the storage; it never changes."""
 
     def persist(self, order: Persist) -> None:
-        """Take one write: hard state, then a reset, then entries that replace what they overlap.
+        """Apply one write: hard state, then a reset, then entries that replace what they overlap.
 
         Raise ValueError, and change nothing, if the entries would leave a gap in the log.
         """
@@ -49,18 +48,18 @@ class Outline:
             self.last = entries.last
 
     def overtook(self, order: Trim) -> bool:
-        """Whether a newer snapshot is in force already: nothing is to be done."""
+        """Return True if a newer snapshot has made this trim obsolete."""
         return order.mark.index < self.mark.index or order.first < self.first
 
     def trim(self, order: Trim) -> None:
-        """Bring a snapshot into force and forget the log before `order.first`."""
+        """Make a snapshot current, and drop the log before `order.first`."""
         self.mark, self.first, self.base_term = order.mark, order.first, order.base_term
         self.last = max(self.last, self.first - 1)
 
 
 @define
 class Replay:
-    """Orders go in, in the order in which they became durable; `Recovered` comes out."""
+    """Builds `Recovered` from the writes, in the order in which they became durable."""
 
     outline: Outline = field(factory=Outline)
     runs: list[Entries] = field(factory=list)
@@ -80,10 +79,10 @@ class Replay:
         if runs and runs[-1].last >= entries.first:
             runs[-1] = runs[-1].slice(runs[-1].first, entries.first)
         columns = entries.terms, entries.stamps, entries.kinds, entries.payloads
-        runs.append(Entries(entries.first, *columns))  # without its packed bytes: it is kept long
+        runs.append(Entries(entries.first, *columns))  # drop the packed bytes to save memory
 
     def trim(self, order: Trim) -> None:
-        """See `Outline.trim`; an order that was overtaken changes nothing."""
+        """See `Outline.trim`; an obsolete trim changes nothing."""
         if self.outline.overtook(order):
             return
         self.outline.trim(order)
@@ -93,7 +92,7 @@ class Replay:
             runs[0] = runs[0].slice(order.first, runs[0].last + 1)
 
     def recovered(self) -> Recovered:
-        """The state as a server wants it back; ValueError if the log has a gap."""
+        """Return the recovered state; raise ValueError if the log has a gap."""
         outline, runs = self.outline, self.runs
         expected = outline.first
         for run in runs:

@@ -2,7 +2,7 @@
 
 A short run of entries is applied within the step of the loop that committed it, and all its callers
 are woken together. Longer runs, snapshots and restores go through a task that lets other tasks run
-between slices, so that heartbeats are not late. Orders are always carried out in order.
+between slices, so that heartbeats are not late. Effects are always performed in order.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, re
 from quorum.errors import MachineFailed, StorageError
 from quorum.log import tell
 from quorum.machine.session_requests import without_envelope
-from quorum.machine.state_machine import RestoresInChunks, StateMachine, go_by
+from quorum.machine.state_machine import RestoresInChunks, StateMachine, switch_version
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
@@ -41,7 +41,7 @@ of its own. Large entries often contain many commands, so their bytes count, too
 
 
 class Applier:
-    """Carries out the orders for one state machine."""
+    """Performs the `Apply`, `Restore` and `Snapshot` effects for one state machine."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Applier:
         self._watcher_numbers = count()
 
     def perform(self, order: Apply | Restore | Snapshot) -> Sequence[Applied]:
-        """Carry out an order. Return the event if that is done; else the inbox gets it later."""
+        """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         is_short = isinstance(order, Apply) and _slice_end(order.entries, 0) == len(order.entries)
         if self._orders or not is_short:
             self._orders.append(order)
@@ -97,7 +97,7 @@ class Applier:
         self._watchers.clear()
 
     async def run(self) -> None:
-        """Carry out longer orders, until cancelled or until one fails."""
+        """Perform the queued effects, until cancelled or until one fails."""
         async with trio.open_nursery() as nursery:
             while True:
                 await self._ordered.wait()
@@ -141,22 +141,24 @@ class Applier:
                 if start < index:
                     results += self._apply_commands(entries.slice(start, index))
                 if kind == Kind.VERSION:
-                    self._go_by(read_version(entries.payloads[index - entries.first]), index)
+                    self._switch_version(
+                        read_version(entries.payloads[index - entries.first]), index
+                    )
                 results.append(None)
                 start = index + 1
         if start <= entries.last:
             results += self._apply_commands(entries.slice(start, entries.last + 1))
         return results
 
-    def _go_by(self, version: int, index: Index) -> None:
+    def _switch_version(self, version: int, index: Index) -> None:
         try:
-            go_by(self._machine, version, index)
+            switch_version(self._machine, version, index)
         except MachineFailed:
             raise
         except Exception as error:
             raise MachineFailed(
-                f"the state machine raised {error!r} while going on to version {version} at entry "
-                f"{index}; the server stops: correct the machine, then restart"
+                f"the state machine raised {error!r} while switching to version {version} at "
+                f"entry {index}; the server stops: correct the machine, then restart"
             ) from error
 
     def _apply_commands(self, run: Entries) -> Sequence[Any]:
@@ -184,7 +186,7 @@ class Applier:
                 "slow_apply",
                 "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
                 "(%(command).80r), and this server did nothing else meanwhile, heartbeats "
-                "included: do what takes time before a command is proposed, or make the commands "
+                "included: do slow work before a command is proposed, or make the commands "
                 "smaller",
                 seconds=seconds,
                 first=run.first,
@@ -194,7 +196,7 @@ class Applier:
         return results
 
     async def _restore(self, mark: SnapshotMark) -> None:
-        self._go_by(mark.version, mark.index)
+        self._switch_version(mark.version, mark.index)
         snapshot = await self._storage.open_snapshot(mark)
         try:
             await self._put_in_place(snapshot)

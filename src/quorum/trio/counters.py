@@ -15,7 +15,7 @@ class Counters:
     messages_sent: int = 0
     """Messages given to the link, which may drop them."""
     writes: int = 0
-    """Write orders given to the storage. Several may share one sync."""
+    """Writes given to the storage. Several may share one sync."""
     entries_written: int = 0
     entries_applied: int = 0
     snapshots_taken: int = 0

@@ -47,11 +47,11 @@ class Waiter:
         return trio.lowlevel.wait_task_rescheduled(self._abort)  # noqa: ASYNC105
 
     def then(self, callback: Callable[[outcome.Maybe[Any]], None]) -> None:
-        """Have this called with the answer, instead of `wait`."""
+        """Register a callback for the result, instead of calling `wait`."""
         self._callback = callback
 
     def settle(self, result: object) -> None:
-        """Let `wait` return this."""
+        """Complete the future with a result."""
         if self._task is not None:
             trio.lowlevel.reschedule(self._task, outcome.Value(result))
             self._task = None
@@ -59,7 +59,7 @@ class Waiter:
             self._callback(outcome.Value(result))
 
     def fail(self, error: QuorumError) -> None:
-        """Let `wait` raise this."""
+        """Complete the future with an error."""
         if self._task is not None:
             trio.lowlevel.reschedule(self._task, outcome.Error(error))
             self._task = None

@@ -1,8 +1,8 @@
-"""The loop: take what has happened, step the core, do what it orders.
+"""The driver's main loop: collect events, step the core, and perform its effects.
 
-All waiting is done elsewhere, so a turn is short and never blocks; the one exception is a write
-that the storage has done sooner than anybody else could be asked for it (see `storage_writer`).
-What an order brings about at once, the core hears of at once, in a second step of the same turn.
+Other tasks do all the waiting, so an iteration (a turn) is short. It blocks only for a write that
+is faster than a task switch (see `storage_writer`). If an effect completes immediately, the core
+receives its event in another step of the same turn.
 """
 
 from __future__ import annotations
@@ -85,13 +85,13 @@ class Loop:
         self.snapshots = SnapshotTaker(machine, storage, self.inbox, self.counters)
         self.applier = Applier(machine, storage, self.pending, self.inbox, self.snapshots)
         self.announced = Announce(Role.FOLLOWER, statistics.term, None)
-        """The newest word on role, term and leader."""
+        """The latest announcement of role, term and leader."""
         self.announcement = trio.Event()
-        """Set, and replaced by a new one, when there is a newer word."""
+        """An event that is set, and then replaced, at each new announcement."""
         self.failure: Exception | None = None
-        """Why the server had to stop, if it had to."""
+        """The error that stopped the server, if any."""
         self._idle = False
-        """Whether a message may have its turn at once: the loop sleeps, and nothing has failed."""
+        """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._last_leader: NodeId | None = None
         self._writer = StorageWriter(storage, self.inbox)
         self._storage = storage
@@ -99,7 +99,7 @@ class Loop:
         self._nursery: trio.Nursery | None = None
         self._stop: Callable[[], None] | None = None
 
-    # Life.
+    # Start and stop.
 
     async def start(self, nursery: trio.Nursery, *, stop: Callable[[], None]) -> None:
         """Start all parts; call `stop` when one of them fails."""
@@ -107,10 +107,10 @@ class Loop:
         self._learn(self.core.statistics().members)
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
-            nursery.start_soon(self._watch_over, part)
+            nursery.start_soon(self._supervise, part)
 
     def close(self, error: MakeError) -> None:
-        """Answer all who wait, and all who ask from now on; take no more turns."""
+        """Stop the loop, and fail all pending and future requests."""
         self._idle = False
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
         self.pending.close(error)
@@ -119,9 +119,9 @@ class Loop:
         self.announcement.set()
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
-        await self._watch_over(lambda: self._links.run(self, task_status=task_status))
+        await self._supervise(lambda: self._links.run(self, task_status=task_status))
 
-    async def _watch_over(self, part: Callable[[], Awaitable[None]]) -> None:
+    async def _supervise(self, part: Callable[[], Awaitable[None]]) -> None:
         """Run a part; when it fails, the server stops."""
         try:
             await part()
@@ -134,11 +134,11 @@ class Loop:
             tell(
                 ERROR, "stopped", "%(server)s stops: %(error)s", server=self.id, error=str(failure)
             )
-            self.close(lambda: _retold(failure))
+            self.close(lambda: _failure_for_caller(failure))
         assert self._stop is not None
         self._stop()
 
-    # Turning.
+    # The main loop.
 
     async def _run(self) -> None:
         inbox, pending = self.inbox, self.pending
@@ -149,7 +149,7 @@ class Loop:
                 pending.expire(trio.current_time())
 
     def _turn(self, events: Sequence[Event]) -> None:
-        """Tell the core what has happened, and do what it orders, until that leads to no more."""
+        """Step the core and perform its effects, until no immediate events are left."""
         self._idle = False
         while True:
             effects = self.core.step(events, now=trio.current_time())
@@ -161,7 +161,7 @@ class Loop:
         self._idle = True
 
     def _perform(self, effects: Sequence[Effect]) -> list[Event]:
-        """Do what the core orders; return what has happened by that already."""
+        """Perform the effects; return the events of those that completed immediately."""
         sends: list[Send] = []
         orders: list[Apply | Restore | Snapshot] = []
         persist: Persist | None = None
@@ -211,7 +211,7 @@ class Loop:
     def _announce(self, news: Announce) -> None:
         old = self.announced
         if old.leader is not None and (old.leader, old.term) != (news.leader, news.term):
-            self.pending.doubt(trio.current_time())  # whoever put them into its log lost the lead
+            self.pending.doubt(trio.current_time())  # the leader that appended them is gone
         if old.role is not Role.LEADER and self.core.statistics().removed:
             self.pending.server_removed()
         if news.leader not in (None, self._last_leader):
@@ -234,7 +234,7 @@ class Loop:
         )
 
     def _learn_addresses(self, entries: Entries) -> None:
-        """A configuration is in force as soon as it is in the log, and so are its addresses."""
+        """Give the link the addresses of each configuration as soon as it is appended."""
         if Kind.MEMBERS in entries.kinds:
             for entry in entries:
                 if entry.kind is Kind.MEMBERS:
@@ -245,7 +245,7 @@ class Loop:
             if peer != self.id:
                 self._links.learn(peer, address)
 
-    # What the link brings, and what it carries besides messages.
+    # Callbacks of the link, and snapshot transfer.
 
     @property
     def identity(self) -> Identity:
@@ -253,7 +253,7 @@ class Loop:
         return self.core.identity
 
     def received(self, events: Sequence[Received]) -> None:
-        """See `Receiver.received`. An idle server turns in the reader's task: a switch less."""
+        """See `Receiver.received`. An idle server steps inline, which saves a task switch."""
         self.counters.messages_received += len(events)
         if self.failure is not None:
             return
@@ -329,7 +329,7 @@ class Loop:
             raise
 
 
-def _retold(failure: Exception) -> QuorumError:
+def _failure_for_caller(failure: Exception) -> QuorumError:
     """The server's failure, as a fresh error for each caller."""
     if isinstance(failure, QuorumError):
         return type(failure)(*failure.args)

@@ -1,4 +1,4 @@
-"""Requests without an answer, and how each caller gets its own.
+"""Tracks pending requests, and delivers each result to its caller.
 
 A proposal goes through three stages:
 

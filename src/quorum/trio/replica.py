@@ -70,20 +70,20 @@ class Replica(Generic[S]):
     async def do(
         self, command: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Have a command applied on every server, once; return what it returned here.
+        """Apply a command exactly once on every server, and return its local result.
 
         If the caller is cancelled, the command has been applied once, or may yet be, or never will.
 
         Raises:
             TypeError: the object has no such command, or an argument cannot be encoded; nothing was
                 written.
-            ValueError: the cluster does not use the version yet that brought the command or an
+            ValueError: the cluster does not use the version yet that added the command or an
                 argument, or it is above `Config.command_bytes_max`; nothing was written.
             CommandFailed: the method raised, on every server alike.
             AppliedWithoutResult: it was applied, but its result is too large or cannot be encoded.
-            Unavailable: there was no success in time; `never_happened` tells the command's fate.
+            Unavailable: there was no success in time; `never_happened` gives the outcome.
             SessionExpired: the server here was cut off for minutes: it may have been applied.
-            Stopped: the server here has stopped; the text tells the command's fate.
+            Stopped: the server here has stopped; the text gives the outcome.
 
         """
         machine = self._session.machine
@@ -95,7 +95,7 @@ class Replica(Generic[S]):
     async def read(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Return what `question` finds in the object, after all commands done before anywhere.
+        """Call `question` on the object after all earlier commands, and return its result.
 
         The read is linearizable. `question` is a method that changes nothing, or any function of
         the object. Its result is copied, so changes to it do not reach the object. Raises
@@ -107,7 +107,7 @@ class Replica(Generic[S]):
     def peek(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Return what `question` finds in the object here, which may lag behind the others."""
+        """Call `question` on the local object, which may be stale, and return its result."""
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`; nothing was changed")
         return deepcopy(question(self._state, *args, **kwargs))
@@ -115,7 +115,7 @@ class Replica(Generic[S]):
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> Watch[R]:
-        """Iterate over what `question` finds in the object here: now, and after each change.
+        """Iterate over the results of `question` on the local object: now and after each change.
 
             async for total in replica.watch(lambda counter: counter.total): ...
 
@@ -142,12 +142,12 @@ class Replica(Generic[S]):
 
 
 class Watch(Generic[R]):
-    """Iterates over the different answers to a question. See `Replica.watch`."""
+    """Iterates over the changing results of a query. See `Replica.watch`."""
 
     def __init__(self, server: Server, ask: Callable[[], R]) -> None:
         self._server, self._ask = server, ask
         self._seen: Index = -1
-        """The index that was applied when the question was last asked."""
+        """The applied index at the last evaluation of the query."""
         self._answers: list[R] = []
         """The newest answer, if there is one."""
 

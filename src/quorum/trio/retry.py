@@ -1,4 +1,4 @@
-"""Retries: which errors another attempt can mend, how long to wait between attempts, and the end.
+"""The retry policy: retryable errors, backoff and the deadline.
 
 All requests that are repeated go through `retry`: those of sessions, of replicas and of readers.
 """

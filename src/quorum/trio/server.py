@@ -1,4 +1,4 @@
-"""Open a server, propose, read, watch: what an application calls.
+"""The application's interface to a Raft server.
 
 async with open_server("n1", machine, storage=storage, links=links) as server:
     await server.propose(b"...")
@@ -24,9 +24,9 @@ from quorum.log import tell
 from quorum.machine.state_machine import (
     StateMachine,
     check_methods,
-    go_by,
     machine_version,
     succeeded,
+    switch_version,
 )
 from quorum.net.link import Link
 from quorum.storage import Storage
@@ -42,9 +42,9 @@ NO_LEADER_SECONDS_MIN = 5.0
 class Server:
     """A running server. Made by `open_server`; every method may be called from any task.
 
-    Every request settles: with its result, or with one of the errors drawn in `quorum.errors`.
-    There are no timeouts here: use trio's (`with trio.fail_after(1): await server.propose(...)`).
-    A request that is cancelled leaves nothing behind, but may still take effect.
+    Every request ends with its result, or with one of the errors in `quorum.errors`. There are no
+    timeouts here: use trio's (`with trio.fail_after(1): await server.propose(...)`). A request that
+    is cancelled leaves nothing behind, but may still take effect.
     """
 
     def __init__(self, loop: Loop) -> None:
@@ -52,7 +52,7 @@ class Server:
         self._pending = loop.pending
         self._inbox = loop.inbox
 
-    # Ask.
+    # Requests.
 
     async def propose(self, command: bytes) -> Any:
         """Replicate a command, and return what the machine here answered when it was applied.
@@ -64,7 +64,7 @@ class Server:
         return succeeded(await self.ask(command).wait())
 
     def ask(self, command: bytes) -> Waiter:
-        """Begin what `propose` waits for; for callers that are no tasks (`quorumkit.bridge`)."""
+        """Start a proposal and return its future, for callers in `quorumkit.bridge`."""
         waiter = self._pending.propose(command)
         self._inbox.wake()
         return waiter
@@ -72,7 +72,7 @@ class Server:
     async def propose_many(self, commands: Sequence[bytes]) -> list[Any]:
         """Replicate commands next to each other, in one round, and return all the results.
 
-        All of them are taken up or none. Unlike `propose` this leaves a `Failed`, or a
+        The leader accepts all of them or none. Unlike `propose` this leaves a `Failed`, or a
         `WithoutResult`, in the list instead of raising it. `Indeterminate` says so if only the
         first of them happened. Together they may be as large as one command.
         """
@@ -134,7 +134,7 @@ class Server:
     async def remove_member(self, name: NodeId) -> Index:
         """Remove a server from the cluster for good; its vote no longer counts when this returns.
 
-        Raises `ValueError` if it is no member, or the only voter, and the errors of
+        Raises `ValueError` if it is not a member, or the only voter, and the errors of
         `change_members`.
         """
         return await self._exchange_members(name, None, None)
@@ -142,7 +142,7 @@ class Server:
     async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
         """Replace a server by a new one in one change, and return its index.
 
-        See `add_member` and `remove_member`. The new server of a learner is a learner, too.
+        See `add_member` and `remove_member`. The replacement for a learner is a learner, too.
         """
         return await self._exchange_members(old, new, address)
 
@@ -168,11 +168,11 @@ class Server:
         return await self.change_members(wanted, expected=statistics.members_index)
 
     async def upgrade(self, version: int) -> None:
-        """Let all servers apply further commands by this version of the machine (`Versioned`).
+        """Switch the cluster to this version of the state machine (see `Versioned`).
 
         Raises `ChangeRefused` unless the machines of all members and learners understand the
-        version. It is in force when this returns, and there is no way back. Any server can be
-        asked, also for the version that is in force already.
+        version. The switch is complete when this returns, and cannot be undone. Any server accepts
+        the request, and repeating it is harmless.
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
@@ -187,7 +187,7 @@ class Server:
         answered last. Call this before you stop a leader, so that the others need not wait for an
         election. The only voter stays leader.
         """
-        waiter = self._pending.transfer(to or self._heir())
+        waiter = self._pending.transfer(to or self._best_successor())
         self._inbox.wake()
         await waiter.wait()
 
@@ -207,13 +207,13 @@ class Server:
             await trio.lowlevel.checkpoint()
         return index
 
-    def _heir(self) -> NodeId:
+    def _best_successor(self) -> NodeId:
         statistics = self.statistics()
         match, voters = dict(statistics.match), statistics.members.voters
         heirs = [(match[name], at, name) for name, at in statistics.contacts if name in voters]
         return max(heirs)[2] if heirs else self.id
 
-    # Watch.
+    # State and notifications.
 
     @property
     def id(self) -> NodeId:
@@ -232,7 +232,7 @@ class Server:
 
     @property
     def leader(self) -> NodeId | None:
-        """Who leads, as far as this server knows."""
+        """The current leader, as far as this server knows."""
         return self._loop.announced.leader
 
     @property
@@ -246,11 +246,11 @@ class Server:
         return self._loop.applier.index
 
     def statistics(self) -> Statistics:
-        """The core's state at a glance, for people and for tests."""
+        """Return the core's state, for monitoring and tests."""
         return self._loop.core.statistics()
 
     def counters(self) -> Counters:
-        """What the driver has done since it started, as of now."""
+        """Return the driver's counters since it started."""
         return attrs.evolve(self._loop.counters)
 
     async def wait_applied(self, index: Index) -> None:
@@ -279,7 +279,7 @@ class Server:
 
 
 def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
-    """Refuse parts that were made for another server or cluster; those in memory may not say."""
+    """Raise `ConfigError` if the storage or the link names another server or cluster."""
     for what, names in (
         ("servers", [id, getattr(storage, "node", id), getattr(links, "id", id)]),
         ("clusters", [part.cluster for part in (storage, links) if hasattr(part, "cluster")]),
@@ -343,9 +343,10 @@ async def open_server(
 ) -> AsyncIterator[Server]:
     """Run a server for as long as the `async with` block; leaving it stops the server.
 
-    `machine` is fresh: snapshot and log bring it up to date. The storage is closed at the end.
-    When the storage, the machine or the link fails, the block is cancelled and the error raised.
-    `random` spreads the election timeouts and must differ between servers; by default it does.
+    `machine` must be in its initial state: snapshot and log bring it up to date. The storage is
+    closed at the end. When the storage, the machine or the link fails, the block is cancelled and
+    the error raised. `random` spreads the election timeouts and must differ between servers; by
+    default it does.
     """
     loop: Loop | None = None
     problem: Exception | None = None
@@ -353,7 +354,7 @@ async def open_server(
         _check_names(id, storage, links)
         check_methods(machine)
         recovered = await storage.load()
-        go_by(machine, recovered.mark.version, recovered.mark.index)
+        switch_version(machine, recovered.mark.version, recovered.mark.index)
         core = Raft(
             id,
             recovered,

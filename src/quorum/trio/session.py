@@ -218,7 +218,7 @@ async def begin_session(
     random: Random,
     timeout: float,  # noqa: ASYNC109 - it also limits each command
 ) -> Session:
-    """Open a session without a block. If an attempt in doubt opened another one, that expires."""
+    """Open a session without a block. Extra sessions that retries may open simply expire."""
     sent = 0.0
 
     async def attempt() -> Any:

@@ -1,6 +1,6 @@
 """Takes snapshots of the state machine and saves them, while commands are applied.
 
-`StateMachine.snapshot` is called between two runs of commands, and the event loop stands still
+`StateMachine.snapshot` is called between two runs of commands, and the event loop is blocked
 meanwhile. A machine that returns chunks makes them in a thread of the storage. A snapshot that
 cannot be taken or saved stops nothing: the log keeps everything since the last one, the error is
 logged, and the server tries again after a pause.
@@ -29,7 +29,7 @@ RETRY_SECONDS_MAX = 600.0
 """Pause before a snapshot that failed is taken anew; it doubles with each failure in a row."""
 
 SLOW_SECONDS = 0.1
-"""If the event loop stands still for longer, the log says so: heartbeats are late meanwhile."""
+"""If the event loop is blocked for longer, the log says so: heartbeats are late meanwhile."""
 
 
 class SnapshotTaker:

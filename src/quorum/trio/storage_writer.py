@@ -1,6 +1,6 @@
-"""Gives the core's orders to the storage, and reports `Persisted` when they are durable.
+"""Passes the core's writes to the storage, and reports `Persisted` when they are durable.
 
-While one write is under way the next orders are collected, and become one write together (group
+While one write is under way the next ones are collected, and become one write together (group
 commit). A write that the storage can finish at once is done within the turn of the loop, so a
 single proposal costs no task switch.
 """
@@ -18,7 +18,7 @@ from quorum.trio.inbox import Inbox
 
 
 class StorageWriter:
-    """Carries out the orders for one storage."""
+    """Performs the `Persist` and `Trim` effects for one storage."""
 
     def __init__(self, storage: Storage, inbox: Inbox) -> None:
         self._storage = storage
@@ -39,12 +39,12 @@ class StorageWriter:
         return ()
 
     def trim(self, order: Trim) -> None:
-        """Delete later what a snapshot has replaced; a newer order replaces one that waits."""
+        """Schedule the deletion of compacted data; a newer trim replaces a pending one."""
         self._trim = order
         self._trim_ordered.set()
 
     async def run(self) -> None:
-        """Carry out orders until cancelled, or until the storage fails."""
+        """Perform writes until cancelled, or until the storage fails."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_trims)
             while True:
@@ -57,7 +57,7 @@ class StorageWriter:
                 self._is_writing = False
 
     async def _run_trims(self) -> None:
-        """Deleting files takes a while, and writes go on meanwhile."""
+        """Perform trims in a separate task, so that deleting files does not delay writes."""
         while True:
             await self._trim_ordered.wait()
             self._trim_ordered = trio.Event()

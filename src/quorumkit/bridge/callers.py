@@ -1,4 +1,4 @@
-"""What callers in threads and in asyncio have in common."""
+"""Base classes for callers in threads and in asyncio."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ S_co = TypeVar("S_co", covariant=True)
 
 
 class Facade(Generic[C, S_co]):
-    """Gives callers elsewhere the methods of an object that lives in the trio thread."""
+    """Exposes an object of the trio thread to other threads or to asyncio."""
 
     def __init__(self, callers: C, inner: S_co) -> None:
         self.callers = callers
@@ -197,7 +197,7 @@ class Facade(Generic[C, S_co]):
 
 
 def as_async(method: Callable[Concatenate[S, P], T]) -> Callable[Concatenate[S, P], Awaitable[T]]:
-    """Make an async method of one that does not wait: callers elsewhere must wait for it."""
+    """Wrap a synchronous method as an async one, so that it can be called through the bridge."""
 
     async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return method(self, *args, **kwargs)

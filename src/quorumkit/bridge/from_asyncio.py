@@ -136,7 +136,7 @@ class AsyncioIterator(AsyncIterator[T]):
 def awaited(
     method: Callable[Concatenate[S, P], Awaitable[T]], *, writes: bool = True
 ) -> Callable[Concatenate[Facade[AsyncioCallers, S], P], Coroutine[Any, Any, T]]:
-    """Make a method for asyncio of one for trio. With `writes=False` it changes nothing."""
+    """Wrap a trio method for asyncio. `writes=False` declares it read-only."""
 
     def call(
         self: Facade[AsyncioCallers, S], /, *args: P.args, **kwargs: P.kwargs
@@ -150,7 +150,7 @@ def context(
     method: Callable[Concatenate[S, P], AbstractAsyncContextManager[T]],
     facade: Callable[[AsyncioCallers, T], F],
 ) -> Callable[Concatenate[Facade[AsyncioCallers, S], P], AbstractAsyncContextManager[F]]:
-    """Make a method that returns a context manager for asyncio of one that returns one of trio."""
+    """Wrap a method that returns a trio context manager, for asyncio."""
 
     @asynccontextmanager
     async def enter(
@@ -200,7 +200,7 @@ def opener(
     facade: Callable[[AsyncioCallers, S], F],
     make_error: MakeError,
 ) -> Callable[P, AbstractAsyncContextManager[F]]:
-    """Make a function for asyncio of one that returns a context manager of trio."""
+    """Wrap a function that returns a trio context manager, for asyncio."""
 
     def call(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
@@ -209,7 +209,7 @@ def opener(
 
 
 def as_trio_function(function: Callable[[A], Awaitable[T]]) -> Callable[[A], Awaitable[T]]:
-    """Make a function for trio of a coroutine function that runs in this asyncio loop."""
+    """Wrap a coroutine function of this asyncio loop, so that trio can call it."""
     loop = asyncio.get_running_loop()
 
     async def in_asyncio(argument: A) -> T:

@@ -147,7 +147,7 @@ class ThreadIterator(Iterator[T]):
 def blocking(
     method: Callable[Concatenate[S, P], Awaitable[T]], *, writes: bool = True
 ) -> Callable[Concatenate[Facade[ThreadCallers, S], P], T]:
-    """Make a blocking method of an async one. With `writes=False` it changes nothing."""
+    """Wrap an async method as a blocking one. `writes=False` declares it read-only."""
 
     def call(self: Facade[ThreadCallers, S], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self.callers.run(lambda: method(self.inner, *args, **kwargs), writes=writes)
@@ -159,7 +159,7 @@ def context(
     method: Callable[Concatenate[S, P], AbstractAsyncContextManager[T]],
     facade: Callable[[ThreadCallers, T], F],
 ) -> Callable[Concatenate[Facade[ThreadCallers, S], P], AbstractContextManager[F]]:
-    """Make a method that returns a context manager of one that returns an async one."""
+    """Wrap a method that returns an async context manager, for threads."""
 
     @contextmanager
     def enter(
@@ -210,7 +210,7 @@ def opener(
     facade: Callable[[ThreadCallers, S], F],
     make_error: MakeError,
 ) -> Callable[P, AbstractContextManager[F]]:
-    """Make a function for threads of one that returns an async context manager."""
+    """Wrap a function that returns an async context manager, for threads."""
 
     def call(*args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
@@ -219,7 +219,7 @@ def opener(
 
 
 def as_trio_function(function: Callable[[A], T]) -> Callable[[A], Awaitable[T]]:
-    """Make an async function for trio of one that blocks.
+    """Wrap a blocking function, so that trio can await it.
 
     It may itself wait for other calls, so it does not use the limited number of trio's threads.
     """

@@ -67,7 +67,7 @@ class Basket:
 
     @command
     def expose(self) -> Any:
-        """A result that cannot travel."""
+        """A result that cannot be serialized."""
         return object()
 
 
@@ -105,14 +105,14 @@ def test_a_method_that_raises_is_a_failed_command():
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (lambda: encode(Basket.put, "pear"), "`item` cannot travel"),  # type: ignore[arg-type]
+        (lambda: encode(Basket.put, "pear"), "`item` cannot be serialized"),  # type: ignore[arg-type]
         (lambda: encode(Basket.put, Item("pear"), times=1.5), "would arrive as 1 instead of 1.5"),  # type: ignore[arg-type]
         (lambda: encode(Basket.put), "missing a required argument: 'item'"),  # type: ignore[call-arg]
         (lambda: encode(Basket.put, Item("pear"), at=Moment(5)), "unexpected keyword argument"),
         (lambda: encode(Basket.keep, (1, 2)), r"would arrive as \[1, 2\] instead of \(1, 2\)"),
-        (lambda: encode(Basket.keep, object()), "`thing` cannot travel"),
-        (lambda: encode(Basket.keep, "\ud800"), "`thing` cannot travel, UnicodeEncodeError"),
-        (lambda: encode(Basket.__repr__), "is no command, nothing was written: mark it"),
+        (lambda: encode(Basket.keep, object()), "`thing` cannot be serialized"),
+        (lambda: encode(Basket.keep, "\ud800"), "`thing` cannot be serialized, UnicodeEncodeError"),
+        (lambda: encode(Basket.__repr__), "is not a command, nothing was written: mark it"),
     ],
 )
 def test_what_would_not_arrive_is_refused(make, words):
@@ -162,8 +162,8 @@ def pay(self: object, amount: int) -> None:
 @pytest.mark.parametrize(
     ("method", "added", "words"),
     [
-        (fetch, {}, "fetch cannot be a command: commands run at once"),
-        (collect, {}, "collect cannot be a command: arguments travel by name"),
+        (fetch, {}, "fetch cannot be a command: commands must be"),
+        (collect, {}, "collect cannot be a command: arguments are passed"),
         (pay, {"amount": 2}, "pay needs an argument `amount` with a default"),
         (pay, {"amuont": 2}, "pay needs an argument `amuont` with a default"),
     ],
@@ -192,7 +192,7 @@ class Holder:
 
 @define
 class Priced:
-    """A class with a command whose argument cannot travel."""
+    """A class with a command whose argument cannot be serialized."""
 
     total: int = 0
 
@@ -210,10 +210,10 @@ class Bare:
     [
         (Idle(), "Idle has no commands: mark methods"),
         (Holder(), "a Holder cannot be put into a snapshot, its field `random`: no Random can"),
-        (Priced(), "Priced.pay: `amount` cannot travel: no Decimal can; use numbers"),
+        (Priced(), "Priced.pay: `amount` cannot be serialized: no Decimal can; use numbers"),
         (Basket(anything=object()), "a Basket cannot be put into a snapshot"),
         (Bare(), "has no fields to make a snapshot of"),
-        (Basket(anything=(1, 2)), "a snapshot would make"),
+        (Basket(anything=(1, 2)), "a snapshot would turn"),
     ],
 )
 def test_a_state_that_cannot_be_kept_is_refused_at_once(state, words):
@@ -295,7 +295,7 @@ def test_what_is_new_waits_until_the_cluster_goes_by_its_version():
     assert isinstance(result, bytes)
     assert 5 == known.decode_result(result)
 
-    with pytest.raises(ValueError, match=r"`fee` of NewAccount.deposit came with version 2"):
+    with pytest.raises(ValueError, match=r"`fee` of NewAccount.deposit was added in version 2"):
         known.encode((), 1, (5, 1), {})
     with pytest.raises(ValueError, match=r"once all servers run this release, call .*upgrade\(2\)"):
         fresh.encode((), 1, (), {})
@@ -382,7 +382,7 @@ def test_a_command_is_found_by_its_class():
     """Whoever asks for one of a base class gets that of the object, as with any method."""
     machine = Replicated(Savings())
     assert command_of(Savings.pay) is machine.find((), Savings.pay) is machine.find((), Account.pay)
-    with pytest.raises(TypeError, match=r"Stranger\.pay is no command of Savings, nothing was"):
+    with pytest.raises(TypeError, match=r"Stranger\.pay is not a command of Savings, nothing was"):
         machine.find((), Stranger.pay)
 
 

@@ -140,13 +140,13 @@ def test_containers_nest_to_a_limit():
     [
         (b"", "ends before"),
         (b"x\0\0\0\0", "no value starts with 0x78"),
-        (b"i\0\0\0\0", "as short as it can be"),
-        (b"i\2\0\0\0\1\0", "as short as it can be"),
+        (b"i\0\0\0\0", "shortest encoding"),
+        (b"i\2\0\0\0\1\0", "shortest encoding"),
         (b"l\xff\xff\xff\xff", "4294967295 values do not fit"),
         (b"b\xff\xff\xff\xff", "ends before its 4294967295 bytes"),
         (b"s\1\0\0\0\xff", "utf-8"),
         (b"d\1\0\0\0l\0\0\0\0N", "hashable"),
-        (b"d\2\0\0\0NTNF", "each of its keys once"),
+        (b"d\2\0\0\0NTNF", "duplicate key"),
     ],
 )
 def test_what_no_encoder_writes_is_refused(data, reason):

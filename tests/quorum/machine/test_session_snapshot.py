@@ -35,16 +35,16 @@ def test_a_table_that_ends_early_is_refused():
         (evolve(ROW, id=0), "start at 1"),
         (evolve(ROW, id=2), "the same id"),
         (evolve(ROW, below=0, results=()), "start at 1"),
-        (evolve(ROW, ttl_ms=0), "lives longer"),
-        (evolve(ROW, ttl_ms=101), "lives longer"),
-        (evolve(ROW, ttl_ms=39), "has ended"),
-        (evolve(ROW, heard=101), "has ended"),
-        (evolve(ROW, heard=71), "by their last word"),
+        (evolve(ROW, ttl_ms=0), "TTL exceeds"),
+        (evolve(ROW, ttl_ms=101), "TTL exceeds"),
+        (evolve(ROW, ttl_ms=39), "expired"),
+        (evolve(ROW, heard=101), "expired"),
+        (evolve(ROW, heard=71), "by last activity"),
         (evolve(ROW, results=((2, NONE),)), "out of its window"),
         (evolve(ROW, results=((7, NONE),)), "out of its window"),
         (evolve(ROW, results=((4, NONE), (4, NONE))), "out of its window"),
         (evolve(ROW, results=((4, NONE), (3, NONE))), "out of its window"),
-        (evolve(ROW, results=tuple((n, NONE) for n in range(3, 8))), "more results"),
+        (evolve(ROW, results=tuple((n, NONE) for n in range(3, 8))), "many results"),
         (evolve(ROW, results=((3, b"b" + (1020).to_bytes(4, "little") + bytes(1020)),)), "length"),
         (evolve(ROW, results=((3, b""),)), "ends before"),
         (evolve(ROW, results=((3, b"NN"),)), "follow the value"),
@@ -59,7 +59,7 @@ def test_a_table_that_no_machine_has_is_refused(row, reason):
 def test_more_sessions_than_there_may_be_are_refused():
     """By their number, before any of them is read."""
     rows = tuple(Row(key, 100, 100, 1, ()) for key in range(1, 5))
-    with pytest.raises(ValueError, match="more sessions"):
+    with pytest.raises(ValueError, match="many sessions"):
         unpack(pack(Image(LIMITS, 100, rows)))
 
 

@@ -303,7 +303,7 @@ def test_an_unsound_envelope_is_refused_and_does_nothing(feed, sessions, envelop
     before = snapshot_bytes(sessions)
     answer = feed(envelope)
     assert isinstance(answer, Failed)
-    assert "not sound, nothing was applied" in answer.reason
+    assert "invalid, nothing was applied" in answer.reason
     assert before == snapshot_bytes(sessions)
 
 

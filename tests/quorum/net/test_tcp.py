@@ -404,7 +404,7 @@ async def test_a_malformed_snapshot_is_refused(nursery, pair, attack):
 
     async def receive():
         with pytest.raises(ProtocolError) as caught:
-            await transfer.receive(theirs, FrameReader(), "ann", mailbox, transfer.Shelf())
+            await transfer.receive(theirs, FrameReader(), "ann", mailbox, transfer.ResumeCache())
         problems.append(caught.value)
 
     nursery.start_soon(receive)
@@ -423,7 +423,7 @@ async def test_a_snapshot_begins_with_its_announcement_alone(pair, attack):
     mailbox = Mailbox()
     await ours.send_all(attack)
     with pytest.raises(ProtocolError, match=r"begins with|did not wait"):
-        await transfer.receive(theirs, FrameReader(), "ann", mailbox, transfer.Shelf())
+        await transfer.receive(theirs, FrameReader(), "ann", mailbox, transfer.ResumeCache())
     assert [] == mailbox.events
 
 
@@ -434,7 +434,7 @@ async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
     ours, theirs = pair
     await ours.send_all(START)
     with pytest.raises(ProtocolError, match="sends no more"):
-        await transfer.receive(theirs, FrameReader(), "ann", Mailbox(), transfer.Shelf())
+        await transfer.receive(theirs, FrameReader(), "ann", Mailbox(), transfer.ResumeCache())
     message = InstallSnapshot(3, 9, MARK)
     with pytest.raises(ProtocolError, match="no receipt"):  # the offer is there already
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(b"x"))
@@ -509,7 +509,7 @@ async def cut_transfer(nursery, snapshot):
     wire.limit = 2_500_000
     with pytest.raises((ProtocolError, OSError)):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(snapshot))
-    await wait_until(lambda: bob._shelf.kept is not None)
+    await wait_until(lambda: bob._resume_cache.kept is not None)
     assert [] == mailbox.snapshots
     wire.limit = 1 << 30
     return ann, bob, wire, mailbox
@@ -523,7 +523,7 @@ async def test_a_transfer_that_was_cut_goes_on_where_it_was(nursery):
     await ann.send_snapshot("bob", again, MemorySnapshot(snapshot))
     assert [("ann", again, snapshot)] == mailbox.snapshots
     assert wire.passed < (1 << 20) + 1000
-    assert bob._shelf.kept is None
+    assert bob._resume_cache.kept is None
 
 
 async def test_what_is_left_of_another_snapshot_is_of_no_use(nursery):
@@ -541,23 +541,23 @@ async def test_what_is_left_is_forgotten_after_a_while(nursery, monkeypatch):
     """Nobody may come back for it."""
     monkeypatch.setattr(links, "PARTIAL_SECONDS_MAX", 0.05)
     _, bob, _, _ = await cut_transfer(nursery, Random(1).randbytes(3 << 20))
-    await wait_until(lambda: bob._shelf.kept is None)
+    await wait_until(lambda: bob._resume_cache.kept is None)
 
 
 def test_only_one_beginning_is_kept():
     """For its own sender and mark, and only once."""
-    shelf = transfer.Shelf()
+    resume_cache = transfer.ResumeCache()
     kept, older = (
         transfer.Partial("ann", MARK, MemoryIncoming(lambda _: None, bytearray(b"x")))
         for _ in range(2)
     )
-    shelf.put(older)
-    shelf.put(kept)
+    resume_cache.put(older)
+    resume_cache.put(kept)
     assert (0, 1) == (older.data.size, kept.data.size)
-    assert None is shelf.take("bob", MARK)
-    assert None is shelf.take("ann", evolve(MARK, index=8))
-    assert kept is shelf.take("ann", MARK)
-    assert None is shelf.take("ann", MARK)
+    assert None is resume_cache.take("bob", MARK)
+    assert None is resume_cache.take("ann", evolve(MARK, index=8))
+    assert kept is resume_cache.take("ann", MARK)
+    assert None is resume_cache.take("ann", MARK)
 
 
 @pytest.mark.parametrize(("rate", "size"), [(1024, 200 << 10), (10e6, 50 << 20)])
@@ -565,7 +565,9 @@ async def test_a_transfer_can_be_told_to_go_slowly(autojump_clock, nursery, rate
     """So many bytes per second, without looking stalled; tried in virtual time."""
     ours, theirs = trio.testing.memory_stream_pair()
     mailbox, snapshot = Mailbox(), bytes(size)
-    nursery.start_soon(transfer.receive, theirs, FrameReader(), "ann", mailbox, transfer.Shelf())
+    nursery.start_soon(
+        transfer.receive, theirs, FrameReader(), "ann", mailbox, transfer.ResumeCache()
+    )
     began = trio.current_time()
     message = InstallSnapshot(3, 9, MARK)
     await transfer.send(ours, FrameReader(), message, MemorySnapshot(snapshot), rate=rate)

@@ -195,7 +195,7 @@ def test_a_huge_configuration_is_refused_on_both_sides() -> None:
     """A configuration has a limit; it is not sent, nor read when it arrives."""
     members = Members(tuple(f"server-{number:08}" for number in range(4000)))
     assert len(members.to_bytes()) > MEMBERS_BYTES_MAX
-    with pytest.raises(ProtocolError, match="cannot be sent"):
+    with pytest.raises(ProtocolError, match="cannot be encoded"):
         encode(InstallSnapshot(1, 1, SnapshotMark(1, 1, 0, members)))
     entries = Entries(1, (1,), (0,), bytes([Kind.MEMBERS]), (members.to_bytes(),))
     with pytest.raises(ProtocolError, match="limit"):
@@ -204,7 +204,7 @@ def test_a_huge_configuration_is_refused_on_both_sides() -> None:
 
 def test_a_number_that_does_not_fit_is_the_senders_error() -> None:
     """A negative term cannot be sent, and says so."""
-    with pytest.raises(ProtocolError, match="cannot be sent"):
+    with pytest.raises(ProtocolError, match="cannot be encoded"):
         encode(TimeoutNow(-1))
 
 

@@ -137,7 +137,7 @@ async def test_a_blocking_command_is_named_in_the_log(caplog):
     (line,) = (record.message for record in caplog.records if record.levelno >= logging.WARNING)
     assert "took 0.1 s" in line or "took 0.2 s" in line
     assert "nap" in line
-    assert "do what takes time before a command is proposed" in line
+    assert "do slow work before a command is proposed" in line
 
 
 class Heavy(CommandMachine):

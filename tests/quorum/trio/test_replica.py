@@ -143,7 +143,7 @@ async def test_type_checkers_find_wrong_arguments(replicas: list[Replica[Counter
         await replicas[0].do(Counter.add, "5")  # type: ignore[arg-type]
     with pytest.raises(TypeError):
         await replicas[0].do(Counter.add)  # type: ignore[call-arg]
-    with pytest.raises(TypeError, match=r"Counter.above is no command, .* mark it"):
+    with pytest.raises(TypeError, match=r"Counter.above is not a command, .* mark it"):
         await replicas[0].do(Counter.above, 5)
     with pytest.raises(TypeError, match=r"Counter.add is a command: use `do`"):
         await replicas[0].read(Counter.add, 5)
@@ -309,7 +309,7 @@ async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
         replicas[name] = await cluster.start(name)
         new: Replica[NewCounter] = replicas[name]  # type: ignore[assignment]
         await new.do(NewCounter.count, 1)
-        with pytest.raises(ValueError, match=r"`times` of NewCounter.count came with version 2"):
+        with pytest.raises(ValueError, match=r"`times` of NewCounter.count was added in version 2"):
             await new.do(NewCounter.count, 1, times=5)
     await trio.sleep(1)
     await replicas[await new.server.wait_leader()].server.upgrade(2)
@@ -333,7 +333,9 @@ async def test_a_command_of_another_class_is_not_written(nursery, autojump_clock
     """No server could apply it, now or after a restart."""
     cluster = Cluster(nursery, Pair)
     pair, *_ = [await cluster.start(name) for name in NAMES]
-    with pytest.raises(TypeError, match=r"Counter\.add is no command of Pair, nothing was written"):
+    with pytest.raises(
+        TypeError, match=r"Counter\.add is not a command of Pair, nothing was written"
+    ):
         await pair.do(Counter.add, 1)
     with pytest.raises(AttributeError, match=r"a replica has no 'add': .* `do\(Class.add, ...\)`"):
         pair.add(1)  # type: ignore[attr-defined]

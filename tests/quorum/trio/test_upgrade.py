@@ -96,7 +96,7 @@ async def test_a_server_that_is_too_old_stops_at_the_switch(autojump_clock, clus
     await cluster.wait_ended(old)
     error = cluster.failures.pop(old)
     assert MachineTooOld is type(error)
-    assert "goes by version 2 of the machine's commands, the machine here understands" in str(error)
+    assert "uses version 2 of the machine's commands, the machine here understands" in str(error)
     assert [b"a"] == cluster.machines[old].commands
     cluster.make_machine = release(2)
     await cluster.start(old)
@@ -119,7 +119,7 @@ async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     name = cluster.followers(leader)[0].id
     await cluster.stop(name)
     links, storage = cluster.network.link(name), cluster.storages[name]
-    with pytest.raises(MachineTooOld, match="nothing was applied by wrong rules"):
+    with pytest.raises(MachineTooOld, match="nothing was applied with the wrong version"):
         async with open_server(name, release(1)(), storage=storage, links=links):
             pytest.fail("the server was opened")
     cluster.make_machine = release(1)
@@ -156,7 +156,7 @@ async def test_a_machine_that_cannot_switch_stops_its_server(autojump_clock, wra
     """Also one with sessions around it, which say the same version as the machine inside."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
     links = MemoryNetwork().link("ann")
-    with pytest.raises(MachineFailed, match="going on to version 2"):  # noqa: PT012 - the block is the point
+    with pytest.raises(MachineFailed, match="switching to version 2"):  # noqa: PT012 - the block is the point
         async with open_server("ann", wrap(Broken()), storage=storage, links=links) as server:
             await server.wait_leader()
             with pytest.raises(ChangeRefused):

@@ -57,7 +57,12 @@ from quorum.core.messages import (
     read_version,
 )
 from quorum.core.raft import Raft
-from quorum.machine.state_machine import SnapshotData, go_by, machine_version, restore_bytes
+from quorum.machine.state_machine import (
+    SnapshotData,
+    machine_version,
+    restore_bytes,
+    switch_version,
+)
 from quorum.net import wire
 from quorum.testing.simulation.clients import Clients
 from quorum.testing.simulation.faults import Faults, Pace
@@ -357,7 +362,7 @@ class World:
                 self._take(node, mark, node.machine.snapshot())
             case (Restore(mark), data):
                 node.machine = self.workload.machine()
-                go_by(node.machine, mark.version, mark.index)
+                switch_version(node.machine, mark.version, mark.index)
                 restore_bytes(node.machine, data)
                 node.applied = mark.index
                 self.workload.check(node.machine)
@@ -386,7 +391,7 @@ class World:
             run = entries.slice(start, start + length)
             for entry in () if command else run:
                 if entry.kind is Kind.VERSION:
-                    go_by(node.machine, read_version(entry.payload), entry.index)
+                    switch_version(node.machine, read_version(entry.payload), entry.index)
             results = node.machine.apply(run) if command else [None] * length
             assert len(results) == length, "a machine gives one result for each command"
             for index, term, result in zip(
