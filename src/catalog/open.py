@@ -15,6 +15,7 @@ from catalog.agent import Agent
 from catalog.compose import compose
 from catalog.config.agent import Address, AgentConfig, format_address, parse_address
 from catalog.config.node_id import with_node_id
+from catalog.config.open_ports import agent_warnings
 from catalog.config.tls import Trust, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.rpc.connections import Connections, open_connections
@@ -47,10 +48,8 @@ async def open_catalog(config: AgentConfig) -> AsyncIterator[Agent]:
     config = with_node_id(config)
     async with AsyncExitStack() as stack:
         trust = config.trust()
-        if config.server and trust is None and not config.loopback:
-            log.warning(
-                "%s: no TLS: whoever reaches its port can speak as a server or a user", config.name
-            )
+        for warning in agent_warnings(config):
+            log.warning("%s", warning)
         home = await stack.enter_async_context(open_data_directory(config))
         network = await stack.enter_async_context(_open_lan(config, trust))
         wan = None

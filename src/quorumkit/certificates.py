@@ -18,7 +18,9 @@ HANDSHAKE_ROUNDS = 2
 
 
 class Certificates:
-    """The certificate that a program shows, and the authority that it trusts, for mutual TLS 1.3.
+    """The certificate that a program shows, and the authority that it trusts, for mutual TLS.
+
+    Without an authority, a server asks its clients for no certificates.
 
     The files (PEM) are read when this object is made, and again before a handshake if they have
     changed. So a renewed certificate is used for the next connection, without a restart. If the new
@@ -33,11 +35,13 @@ class Certificates:
         self,
         certificate: FilePath,
         key: FilePath,
-        authority: FilePath,
+        authority: FilePath | None,
         *,
+        oldest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3,
         on_error: Callable[[Exception], object] = lambda _: None,
     ) -> None:
         self._certificate, self._key, self._authority = certificate, key, authority
+        self._oldest = oldest
         self._on_error = on_error
         self._refused: object = None
         """The state of the files when they last could not be used."""
@@ -90,18 +94,20 @@ class Certificates:
 
     def _state(self) -> object:
         """Return a value that changes with the files."""
+        files = filter(None, (self._certificate, self._key, self._authority))
         try:
-            found = [Path(file).stat() for file in (self._certificate, self._key, self._authority)]
+            found = [Path(file).stat() for file in files]
         except OSError:  # a file is being replaced
             return None
         return [(one.st_ino, one.st_size, one.st_mtime_ns) for one in found]
 
     def _context(self, side: int) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
-        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.minimum_version = self._oldest
         context.check_hostname = False  # callers check the names, which are not addresses
-        context.verify_mode = ssl.CERT_REQUIRED
         # With a password, an encrypted key is an error and not a question on the terminal.
         context.load_cert_chain(self._certificate, self._key, password="")
-        context.load_verify_locations(cafile=self._authority)
+        if self._authority is not None:
+            context.verify_mode = ssl.CERT_REQUIRED
+            context.load_verify_locations(cafile=self._authority)
         return context

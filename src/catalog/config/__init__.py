@@ -6,3 +6,5 @@ PORT_WAN = 8302
 """The port of a server for other data centres, as in Consul."""
 JOIN_SECONDS = 30.0
 """Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
+UNIX = "unix://"
+"""The prefix of an address that is the path of a Unix socket."""

@@ -36,6 +36,7 @@ __all__ = [
     "Address",
     "AgentConfig",
     "format_address",
+    "is_loopback",
     "parse_address",
 ]
 
@@ -65,6 +66,11 @@ def parse_address(text: str, *, what: str = "address") -> Address:
         return addresses.parse_address(text)
     except ValueError as error:
         raise ConfigError(f"{what} must be host:port: {error}") from error
+
+
+def is_loopback(host: str) -> bool:
+    """Return true if only this machine can reach an address."""
+    return host in ("localhost", "::1") or host.startswith("127.")
 
 
 def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None) -> None:
@@ -303,12 +309,6 @@ class AgentConfig:
     def pool_wan(self) -> str:
         """The name of the WAN gossip pool, which no data centre can have."""
         return f"{self.cluster}/*"
-
-    @property
-    def loopback(self) -> bool:
-        """True if only this machine can reach the agent."""
-        hosts = [parse_address(one)[0] for one in (self.bind, self.bind_wan) if one]
-        return all(host in ("localhost", "::1") or host.startswith("127.") for host in hosts)
 
     @property
     def leaves(self) -> bool:

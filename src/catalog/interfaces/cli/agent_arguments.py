@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 from typing import Any
 
-from catalog.config import JOIN_SECONDS
+from catalog.config import JOIN_SECONDS, UNIX
 from catalog.interfaces.cli.parser import DEFAULT_AGENT, add_command, address, count, seconds
 
 __all__ = ["add_commands"]
@@ -139,9 +139,9 @@ def _add_wan_flags(agent: argparse.ArgumentParser) -> None:
 def _add_interface_flags(agent: argparse.ArgumentParser) -> None:
     agent.add_argument(
         "--http",
-        type=address,
+        type=lambda text: text if text.startswith(UNIX) else address(text),
         metavar="HOST:PORT",
-        help="answer Consul's HTTP API here, 127.0.0.1:8500 by custom (extra: http)",
+        help="answer Consul's HTTP API here: usually 127.0.0.1:8500, or unix://PATH (extra: http)",
     )
     agent.add_argument(
         "--dns",

@@ -42,9 +42,9 @@ from attrs import asdict, field, fields, frozen
 
 import quorum
 import rumor
-from catalog.config import JOIN_SECONDS
+from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
-from catalog.config.agent import RAFT, AgentConfig
+from catalog.config.agent import RAFT, AgentConfig, parse_address
 from catalog.errors import ConfigError
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
@@ -79,6 +79,8 @@ class Settings:
     """To register when the agent starts."""
     log_level: str = field(default="info")
     http: str | None = None
+    https: str | None = field(default=None, kw_only=True)
+    """`host:port` for the HTTP API with TLS; `[http_settings]` names the certificates."""
     dns: str | None = None
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
@@ -89,6 +91,14 @@ class Settings:
             raise ConfigError(f"log_level must be one of {', '.join(LOG_LEVELS)}, not {value!r}")
 
     def __attrs_post_init__(self) -> None:
+        if bool(self.https) != bool(self.http_settings.tls_cert):
+            raise ConfigError(
+                "https belongs together with tls_cert and tls_key in [http_settings]: set all "
+                "three; the address in http never uses TLS"
+            )
+        for name, bind in (("http", self.http), ("https", self.https), ("dns", self.dns)):
+            if bind and not (name == "http" and str(bind).startswith(UNIX)):
+                parse_address(str(bind), what=name)
         ids = [service.id for service in self.services]
         for twice in (one for one in ids if ids.count(one) > 1):
             raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
@@ -152,7 +162,7 @@ def parse_settings(text: str) -> Settings:
             table[name] = _changed(usual, table[name], f"[{name}]")
     rest: dict[str, Any] = {
         name: table.pop(name)
-        for name in ("log_level", "http", "dns", "dns_settings", "http_settings")
+        for name in ("log_level", "http", "https", "dns", "dns_settings", "http_settings")
         if name in table
     }
     services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))

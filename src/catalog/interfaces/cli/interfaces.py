@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Iterator
 from functools import partial
 from importlib import import_module
 
@@ -9,12 +11,15 @@ import trio
 from attrs import field, frozen
 
 import catalog
+from catalog.config.open_ports import dns_warnings, http_warnings
 from catalog.errors import StartError
 from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
 
 __all__ = ["Interfaces"]
+
+log = logging.getLogger("catalog")
 
 
 @frozen
@@ -25,6 +30,7 @@ class Interfaces:
     dns: str | None = None
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
+    https: str | None = None
 
     def check(self) -> None:
         """Import what is wanted, which takes a moment, before anything runs.
@@ -34,7 +40,7 @@ class Interfaces:
 
         """
         try:
-            if self.http:
+            if self.http or self.https:
                 import_module("catalog.interfaces.http.server")
                 import_module("catalog.interfaces.http.app")
             if self.dns:
@@ -47,6 +53,13 @@ class Interfaces:
                 NO_START,
             ) from None
 
+    def warnings(self, config: catalog.AgentConfig) -> Iterator[str]:
+        """Yield a warning for each port that other machines can use without authentication."""
+        yield from http_warnings(config.acl, self.http, tls=False)
+        if self.http_settings.tls_client_ca is None:
+            yield from http_warnings(config.acl, self.https, tls=True)
+        yield from dns_warnings(config.acl, self.dns, recursive=bool(self.dns_settings.recursors))
+
     async def start(
         self, agent: catalog.Agent, config: catalog.AgentConfig, nursery: trio.Nursery
     ) -> None:
@@ -56,9 +69,12 @@ class Interfaces:
             Failure: nobody can listen there.
 
         """
+        for warning in self.warnings(config):
+            log.warning("%s", warning)
+        binds = [one for one in (self.http, self.https and f"https://{self.https}") if one]
         try:
-            if self.http:
-                await _start_http(agent, self.http, self.http_settings, config, nursery)
+            if binds:
+                await _start_http(agent, binds, self.http_settings, config, nursery)
             if self.dns:
                 await _start_dns(agent, self.dns, self.dns_settings, config.datacenter, nursery)
         except StartError as error:
@@ -67,7 +83,7 @@ class Interfaces:
 
 async def _start_http(
     agent: catalog.Agent,
-    bind: str,
+    binds: list[str],
     settings: HttpSettings,
     config: catalog.AgentConfig,
     nursery: trio.Nursery,
@@ -77,7 +93,7 @@ async def _start_http(
     from catalog.interfaces.http.server import serve_http  # noqa: PLC0415 - as above
 
     app = build_app(Site(agent, agent.name, config.datacenter, config.acl.default_policy))
-    await nursery.start(partial(serve_http, settings=settings), app, bind)
+    await nursery.start(partial(serve_http, settings=settings), app, *binds)
 
 
 async def _start_dns(

@@ -54,7 +54,7 @@ def run(options: argparse.Namespace) -> int:
     )
     logging.getLogger("httpx").setLevel(logging.WARNING)  # else it has a line for every check
     interfaces = Interfaces(
-        settings.http, settings.dns, settings.dns_settings, settings.http_settings
+        settings.http, settings.dns, settings.dns_settings, settings.http_settings, settings.https
     )
     interfaces.check()
     run = Run(settings, options.config, interfaces)

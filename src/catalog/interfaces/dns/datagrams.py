@@ -15,7 +15,7 @@ import trio
 from attrs import frozen
 
 from catalog.config.agent import Address
-from catalog.interfaces.listeners import ANY_IPV6
+from quorumkit.listeners import ANY_IPV6
 
 __all__ = ["DatagramSocket", "Query"]
 

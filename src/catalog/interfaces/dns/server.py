@@ -46,10 +46,10 @@ from catalog.interfaces.dns.replies import (
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
-from catalog.interfaces.listeners import open_tcp_listeners, plain_host
-from catalog.requests import Members
+from catalog.requests import CALLER_ADDRESS, Members
 from catalog.values.model import Role
 from quorumkit.errors import first_error
+from quorumkit.listeners import open_tcp_listeners, plain_host
 
 __all__ = ["DnsServer", "serve_dns"]
 
@@ -116,6 +116,7 @@ class DnsServer:
             return rejected.response
         if query is None:
             return None
+        CALLER_ADDRESS.set(client)
         message, any_order = await self._response(query, client)
         return to_wire(
             message,

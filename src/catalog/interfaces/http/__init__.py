@@ -2,8 +2,10 @@
 
 For every request:
 
-    server       connections: Hypercorn on trio, with limits
-    settings     these limits
+    server       connections: Hypercorn on trio, with limits and TLS
+    unix_socket  a socket with an owner and a mode
+    guard        checks of `Host` and `Origin`, and the limits of `rate_limits`
+    settings     the settings of all these
     app          the routes, one line each
     endpoint     a request as its handler sees it
     options      parameters that all reads share: consistency, blocking, filter

@@ -13,6 +13,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.errors import NoPath
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -25,7 +26,7 @@ __all__ = ["install", "listing", "remove", "use"]
 async def listing(call: Call) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""
     rings = []
-    with suppress(HttpError):
+    with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
         rings.append(_ring(call, await _ask(call, ChangeKeys(wan=True)), wan=True))
     rings.append(_ring(call, await _ask(call, ChangeKeys()), wan=False))
     return call.json(rings)

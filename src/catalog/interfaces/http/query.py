@@ -14,10 +14,10 @@ from catalog.interfaces.http.from_json import refuse
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
-from catalog.interfaces.listeners import plain_host
 from catalog.requests import AskedQuery, ExecuteQuery, ExplainQuery, Queries
 from catalog.values.commands import DeleteQuery, SetQuery
 from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService, Template
+from quorumkit.listeners import plain_host
 
 __all__ = ["create", "delete", "execute", "explain", "listing", "one", "replace"]
 

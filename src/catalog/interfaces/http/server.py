@@ -9,7 +9,10 @@ Stopping is immediate: all connections are closed, also those of blocking querie
 from __future__ import annotations
 
 import logging
+import ssl
 from collections import Counter
+from contextlib import AsyncExitStack
+from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Final
@@ -23,15 +26,15 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.applications import Starlette
 
+from catalog.config import UNIX
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.errors import StartError
+from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.interfaces.listeners import (
-    open_tcp_listeners,
-    open_unix_listener,
-    plain_host,
-    remove_socket,
-)
+from catalog.interfaces.http.unix_socket import open_unix_listener
+from catalog.requests import CALLER_ADDRESS
+from quorumkit.certificates import Certificates
+from quorumkit.listeners import open_tcp_listeners, plain_host
 
 __all__ = ["serve_http"]
 
@@ -44,8 +47,9 @@ IDLE_SECONDS: Final = 75.0
 SEND_BYTES: Final = 64 * 1024
 SEND_SECONDS_MAX: Final = 30.0
 """Time that a client may take to read `SEND_BYTES` of a response."""
-UNIX: Final = "unix://"
-LOCAL: Final = ""
+HANDSHAKE_SECONDS_MAX: Final = 10.0
+HTTPS: Final = "https://"
+LOCAL: Final = "unix"
 """Stands for all clients that use a Unix socket."""
 SIZED: Final = b"\r\ncontent-length: "
 REFUSAL_SECONDS: Final = 1.0
@@ -116,7 +120,7 @@ class HttpServer:
 
     def __init__(self, app: Starlette, settings: HttpSettings) -> None:
         self._settings = settings
-        self._app = ASGIWrapper(app)  # type: ignore[arg-type]
+        self._app = ASGIWrapper(Guard(app, settings))  # type: ignore[arg-type]
         self._config = Config()
         self._config.errorlog = log
         self._config.h11_max_incomplete_size = HEADER_BYTES_MAX
@@ -125,8 +129,8 @@ class HttpServer:
         self._clients: Counter[str] = Counter()
         self._streams: set[trio.SocketStream] = set()
 
-    async def serve(self, stream: trio.SocketStream) -> None:
-        """Serve one connection."""
+    async def serve(self, stream: trio.SocketStream, *, tls: Certificates | None) -> None:
+        """Serve one connection; with certificates it uses HTTPS."""
         try:
             peer = stream.socket.getpeername()
         except OSError:
@@ -136,13 +140,21 @@ class HttpServer:
         if len(self._streams) >= limits.connections_max or (
             client != LOCAL and self._clients[client] >= limits.connections_per_client_max
         ):
-            await _refuse(stream)
+            if tls is None:  # a handshake only to refuse would cost too much
+                await _refuse(stream)
             return
+        CALLER_ADDRESS.set(client)
         self._clients[client] += 1
         self._streams.add(stream)
         try:
+            ready = stream if tls is None else await _secured(stream, tls)
             state = ConnectionState({})
-            await Connection(self._app, self._config, self._context, state, stream).run()  # type: ignore[arg-type]
+            await Connection(self._app, self._config, self._context, state, ready).run()  # type: ignore[arg-type]
+        except (trio.BrokenResourceError, trio.TooSlowError) as error:
+            # Load balancers open and close connections all the time, to check the port.
+            closed = isinstance(error.__cause__, ssl.SSLEOFError | ConnectionError)
+            level, why = logging.DEBUG if closed else logging.INFO, error.__cause__ or "too slow"
+            log.log(level, "https: the handshake with %s failed: %s", client, why)
         except Exception:  # one connection must not end the others
             log.exception("http: a connection failed because of a bug")
         finally:
@@ -158,6 +170,13 @@ class HttpServer:
             stream.socket.close()
 
 
+async def _secured(stream: trio.SocketStream, tls: Certificates) -> trio.abc.Stream:
+    secure = trio.SSLStream(stream, tls.server_context(), server_side=True, https_compatible=True)
+    with trio.fail_after(HANDSHAKE_SECONDS_MAX):
+        await secure.do_handshake()
+    return secure
+
+
 async def _refuse(stream: trio.SocketStream) -> None:
     with trio.move_on_after(REFUSAL_SECONDS):
         try:
@@ -170,7 +189,7 @@ async def _refuse(stream: trio.SocketStream) -> None:
 async def serve_http(
     app: Starlette,
     bind: str,
-    *,
+    *more: str,
     settings: HttpSettings | None = None,
     task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -178,30 +197,63 @@ async def serve_http(
 
     Args:
         app: see `build_app`.
-        bind: `host:port`, or `unix:///path/to/socket`.
-        settings: limits.
-        task_status: is started with the address: host and port, or the path of the socket and 0.
+        bind: `host:port`, `https://host:port`, or `unix:///path/to/socket`.
+        more: further addresses. The limits apply to all addresses together.
+        settings: limits, certificates, and the permissions of a socket.
+        task_status: is started with the first address: host and port, or a socket's path and 0.
 
     Raises:
-        StartError: the address cannot be listened on.
+        StartError: an address cannot be listened on, or the certificates cannot be used.
 
     """
+    settings = settings or HttpSettings()
+    server = HttpServer(app, settings)
+    async with AsyncExitStack() as stack:
+        ports = [
+            (_certificates(one, settings), await _listen(one, settings, stack))
+            for one in (bind, *more)
+        ]
+        async with trio.open_nursery() as nursery:
+            for tls, listeners in ports:
+                nursery.start_soon(trio.serve_listeners, partial(server.serve, tls=tls), listeners)
+                host, port = _address_of(listeners)
+                where = format_address((host, port)) if port else UNIX + host
+                log.info("%s listens on %s", "http" if tls is None else "https", where)
+            task_status.started(_address_of(ports[0][1]))
+            try:
+                await trio.sleep_forever()
+            finally:
+                server.close()
+
+
+def _certificates(bind: str, settings: HttpSettings) -> Certificates | None:
+    """Return the certificates for an address; `None`: it does not use TLS."""
+    if not bind.startswith(HTTPS):
+        return None
+    if settings.tls_cert is None or settings.tls_key is None:
+        raise StartError("https needs tls_cert and tls_key in [http_settings]")
+    files = (settings.tls_cert, settings.tls_key, settings.tls_client_ca)
+    warn = partial(log.warning, "https keeps its old certificate; the new files are invalid: %s")
+    try:
+        return Certificates(*files, oldest=ssl.TLSVersion.TLSv1_2, on_error=warn)
+    except (OSError, ValueError) as error:
+        names = ", ".join(str(file) for file in files if file)
+        raise StartError(f"https cannot use the files {names}: {error}") from error
+
+
+async def _listen(
+    bind: str, settings: HttpSettings, stack: AsyncExitStack
+) -> list[trio.SocketListener]:
     try:
         if bind.startswith(UNIX):
-            listeners = [await open_unix_listener(Path(bind.removeprefix(UNIX)))]
-        else:
-            listeners = await open_tcp_listeners(parse_address(bind, what="http"))
-    except OSError as error:
+            path = Path(bind.removeprefix(UNIX))
+            return [stack.enter_context(open_unix_listener(path, settings))]
+        listeners = await open_tcp_listeners(parse_address(bind.removeprefix(HTTPS), what="http"))
+    except (OSError, LookupError) as error:
         raise StartError(f"http cannot listen on {bind}: {error}") from error
-    server = HttpServer(app, settings or HttpSettings())
-    async with trio.open_nursery() as nursery:
-        name = listeners[0].socket.getsockname()
-        address = (name[0], name[1]) if isinstance(name, tuple) else (str(name), 0)
-        log.info("http listens on %s", format_address(address) if address[1] else bind)
-        task_status.started(address)
-        try:
-            await trio.serve_listeners(server.serve, listeners, handler_nursery=nursery)
-        finally:
-            server.close()
-            if bind.startswith(UNIX):
-                remove_socket(Path(bind.removeprefix(UNIX)))
+    return [await stack.enter_async_context(one) for one in listeners]
+
+
+def _address_of(listeners: list[trio.SocketListener]) -> Address:
+    name = listeners[0].socket.getsockname()
+    return (name[0], name[1]) if isinstance(name, tuple) else (str(name), 0)

@@ -1,0 +1,115 @@
+"""Checks of each request before it is routed: `Host`, `Origin` and rate limits.
+
+Any web page can make its visitor's browser send requests to `127.0.0.1:8500`. The browser then
+names the page in `Origin`. A page can also point its own domain name at the agent's address (DNS
+rebinding); then `Host` has that name. Both kinds of request are refused.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from fnmatch import fnmatchcase
+from math import inf
+from typing import Final
+
+import trio
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+from catalog.config.agent import is_loopback
+from catalog.interfaces.http.body_stream import BodyStream
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
+from catalog.interfaces.http.responses import error_response
+from catalog.interfaces.http.settings import HttpSettings
+from catalog.requests import CALLER_ADDRESS
+from quorumkit.listeners import plain_host
+
+__all__ = ["Guard"]
+
+log = logging.getLogger("catalog")
+
+READS: Final = {"GET", "HEAD", "OPTIONS"}
+HEARTBEATS: Final = ("/v1/session/renew/", "/v1/agent/check/pass/", "/v1/agent/check/update/")
+"""The load of other clients must not end sessions or make services critical."""
+PRIVATE_NAMES: Final = ("*.localhost", "localhost.localdomain", "*.consul", "*.internal")
+"""Names that cannot be registered in the public DNS."""
+LOG_SECONDS: Final = 10.0
+"""The shortest time between two warnings about refused requests."""
+
+
+class Guard:
+    """ASGI middleware that refuses requests of foreign web pages, and those above a rate limit."""
+
+    def __init__(self, app: ASGIApp, settings: HttpSettings) -> None:
+        self._app = app
+        self._checks_all_addresses = bool(settings.allowed_hosts)
+        names = (*PRIVATE_NAMES, socket.gethostname(), *settings.allowed_hosts)
+        self._hosts = [name.lower() for name in names]
+        self._origins = {origin.lower() for origin in settings.allowed_origins}
+        self._reads = RateLimit(
+            "read_rate", total=settings.read_rate, per_client=settings.read_rate_per_client
+        )
+        self._writes = RateLimit(
+            "write_rate", total=settings.write_rate, per_client=settings.write_rate_per_client
+        )
+        self._logged = -inf
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Refuse a request, or pass it to the app."""
+        try:
+            if scope["type"] == "http":
+                self._check(scope)
+        except HttpError as error:
+            await self._refuse(error, scope, receive, send)
+        else:
+            await self._app(scope, receive, send)
+
+    def _check(self, scope: Scope) -> None:
+        headers = dict(scope["headers"])
+        host = headers.get(b"host", b"").decode("latin-1").lower()
+        if not self._is_own(host) and self._checks_host(scope):
+            raise HttpError(
+                403,
+                f"Host {host[:255]!r} is not a name of this agent; nothing was done: use the "
+                f"agent's IP address, or add the name to allowed_hosts in [http_settings]",
+            )
+        origin = headers.get(b"origin", b"").decode("latin-1").lower()
+        if origin and origin not in self._origins and origin.partition("://")[2] != host:
+            raise HttpError(
+                403,
+                f"Origin {origin[:255]!r} may not use this agent; nothing was done: if you trust "
+                f"that site, add it to allowed_origins in [http_settings]",
+            )
+        # Browsers send no `Origin` for images and scripts. Links to the agent's page are allowed.
+        foreign = headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
+        if foreign and not origin and headers.get(b"sec-fetch-dest") != b"document":
+            raise HttpError(403, "Pages of other sites may not embed responses of this agent")
+        limit = self._reads if scope["method"] in READS else self._writes
+        urgent = scope["path"].startswith(HEARTBEATS)
+        limit.admit(CALLER_ADDRESS.get(), now=trio.current_time(), urgent=urgent)
+
+    def _is_own(self, host: str) -> bool:
+        """Return true for an IP address, a name without a domain, and an allowed name."""
+        name = host.partition(":")[0].removesuffix(".")  # of an IPv6 address: a part without dots
+        if "." not in name or name.replace(".", "").isdecimal():
+            return True
+        return any(fnmatchcase(name, pattern) for pattern in self._hosts)
+
+    def _checks_host(self, scope: Scope) -> bool:
+        """Return whether `Host` matters. With HTTPS, browsers compare it with the certificate."""
+        if scope["server"] is None:  # a Unix socket
+            return False
+        local = is_loopback(plain_host(scope["server"][0]))
+        return self._checks_all_addresses or (local and scope["scheme"] == "http")
+
+    async def _refuse(self, error: HttpError, scope: Scope, receive: Receive, send: Send) -> None:
+        if trio.current_time() >= self._logged + LOG_SECONDS:
+            self._logged = trio.current_time()
+            log.warning("http: a request from %s was refused: %s", CALLER_ADDRESS.get(), error)
+        response = error_response(error)
+        if isinstance(error, RateExceeded):
+            response.headers["Retry-After"] = str(error.retry_after)
+        if not await BodyStream(scope, receive).finish():
+            response.headers["Connection"] = "close"
+        await response(scope, receive, send)

@@ -1,0 +1,46 @@
+"""Warnings at startup about ports without authentication."""
+
+from __future__ import annotations
+
+import pytest
+
+from catalog.config.open_ports import agent_warnings
+from catalog.interfaces.cli.config_file import parse_settings
+from catalog.interfaces.cli.interfaces import Interfaces
+
+TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
+KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'
+DENY = '[acl]\nenabled = true\ndefault_policy = "deny"\n'
+HTTP = 'http = "0.0.0.0:8500"\n'
+HTTPS = 'https = "[::]:8501"\n[http_settings]\ntls_cert = "b"\ntls_key = "c"\n'
+DNS = 'dns = "10.0.0.1:53"\n'
+
+
+@pytest.mark.parametrize(
+    ("text", "remedies"),
+    [
+        ('bind = "[::1]:1"\nhttp = "unix:///a"\ndns = "localhost:53"', []),
+        ('bind = "10.0.0.1:1"', ["tls_cert", "set encrypt"]),
+        (TLS + KEY + 'bind = "10.0.0.1:1"', []),
+        (TLS + KEY + 'server = true\ndata_dir = "d"\nbind_wan = "10.0.0.1:2"', ["encrypt_wan"]),
+        (HTTP, ["enabled = true"]),
+        (HTTP + "[acl]\nenabled = true", ["default_policy"]),
+        (HTTP + DENY, ["set https"]),
+        (HTTPS, ["tls_client_ca"]),
+        (HTTPS + DENY + "report_only = true", ["report_only"]),
+        (HTTPS + DENY + 'default = "secret"', ["token default"]),
+        (HTTPS + DENY, []),
+        (HTTPS + 'tls_client_ca = "a"', []),
+        (DNS, ["default_policy"]),
+        (DNS + DENY + '[dns_settings]\nrecursors = ["10.0.0.2:53"]', ["remove recursors"]),
+    ],
+)
+def test_each_open_port_has_a_warning_with_its_remedy(text, remedies):
+    """Ports on loopback, and those that require a certificate or a token, have none."""
+    file = parse_settings('name = "a"\n' + text)
+    interfaces = Interfaces(file.http, file.dns, file.dns_settings, file.http_settings, file.https)
+
+    warnings = [*agent_warnings(file.config), *interfaces.warnings(file.config)]
+
+    for remedy, warning in zip(remedies, warnings, strict=True):
+        assert remedy in warning

@@ -1,0 +1,39 @@
+"""Rate limits, by a clock that the test sets."""
+
+from __future__ import annotations
+
+from math import inf
+
+from catalog.interfaces.http import rate_limits
+from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
+
+
+def status(limit: RateLimit, client: str, now: float = 0.0) -> int:
+    try:
+        limit.admit(client, now=now)
+    except RateExceeded as error:
+        return error.status
+    return 200
+
+
+def test_a_client_gets_its_rate_and_the_burst_of_one_second():
+    """A long silence earns no more than that."""
+    limit = RateLimit("read_rate", total=inf, per_client=4)
+
+    assert 44 == [status(limit, "a", tick / 64) for tick in range(641)].count(200)
+    assert 4 == [status(limit, "a", 1000.0) for _ in range(10)].count(200)
+
+
+def test_refused_requests_take_nothing_from_other_clients():
+    """The limit of one client is status 429, and the common one is 503."""
+    limit = RateLimit("read_rate", total=3, per_client=2)
+
+    assert [200, 200, 429, 429, 200, 503] == [status(limit, client) for client in "aaaabb"]
+
+
+def test_the_number_of_remembered_clients_is_limited(monkeypatch):
+    """A client that keeps asking is not forgotten."""
+    monkeypatch.setattr(rate_limits, "CLIENTS_MAX", 2)
+    limit = RateLimit("read_rate", total=inf, per_client=1)
+
+    assert [200, 200, 429, 200, 429, 200] == [status(limit, client) for client in "abacab"]
