@@ -147,7 +147,8 @@ class Agent(Catalog):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Catalog.ask`; a request without a token gets the default one of this agent."""
-        await trio.lowlevel.checkpoint()  # some answers need no other: a loop would stop the agent
+        # Some handlers never yield, so a loop of calls would block the agent.
+        await trio.lowlevel.checkpoint()
         default = self.parts.access.tokens.default
         if default and not request.acl_token:
             request = replaced(request, acl_token=default)
@@ -320,7 +321,7 @@ class Agent(Catalog):
     async def _execute(self, request: ExecuteQuery) -> Any:
         """Execute a prepared query; a server can also ask other data centres."""
         parts = self.parts
-        if not request.agent and not request.datacenter:  # no node here is near to another one's
+        if not request.agent and not request.datacenter:  # coordinates are local to a data centre
             request = evolve(request, agent=self.name)
         if not parts.config.server:
             return await parts.servers.ask(request)
@@ -363,7 +364,7 @@ class ForDns(Scoped):
         return answer
 
 
-@cache  # it reads files, and each client asks now and then
+@cache  # it reads files, and clients ask regularly
 def _version() -> str:
     try:
         return version("quorumkit")

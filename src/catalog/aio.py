@@ -59,7 +59,7 @@ class LiveSession(KeptSession[AsyncioCallers]):
 
 
 class Subscription(AsyncioIterator[V | C], Generic[V, C]):
-    """An iterator over what a subscription tells; see `catalog.Subscription`."""
+    """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
     def __init__(self, callers: AsyncioCallers, following: Following[V, C, Any]) -> None:
         super().__init__(callers, following)
@@ -67,7 +67,7 @@ class Subscription(AsyncioIterator[V | C], Generic[V, C]):
 
     @property
     def view(self) -> Coroutine[Any, Any, V]:
-        """All there is as last known (`await web.view`); follows the servers while it lasts."""
+        """The last known state (`await web.view`), which is updated in the background."""
         return self._callers.wait(immediate(lambda: self._following.view))
 
     @property
@@ -77,14 +77,14 @@ class Subscription(AsyncioIterator[V | C], Generic[V, C]):
 
     @property
     def connected(self) -> bool:
-        """Whether the last question was answered."""
+        """True if the last request was answered."""
         return self._following.connected
 
 
 class Catalog(Facade[AsyncioCallers, api.Catalog]):
     """The methods of `catalog.Catalog`; made by `connect`.
 
-    They raise what those raise; and `NoServers` once the connection has ended.
+    They raise the same errors, and `NoServers` once the connection has ended.
     """
 
     async def ask(self, request: Request[T]) -> T:

@@ -7,13 +7,12 @@
                 work(held.token)
                 held.check()
 
-Any thread may call. One thread runs trio, for all connections of this process. What lasts for a
-block lasts there: sessions are renewed and subscriptions follow while the caller does something
-else.
+Any thread may call. One thread runs trio, for all connections of this process. It renews sessions
+and updates subscriptions while the caller does other work.
 
-Nobody can cancel a thread. So a block goes on when its lock is lost: `held.lost` says so, and
-`held.check()` raises `SessionLost`, as the end of the block does. Waiting has no limit unless it is
-given one: `within` for the beginning of a block, `fail_after` for all that is asked for in one.
+Threads cannot be cancelled, so a block continues when its lock is lost. `held.lost` then gives the
+reason, and both `held.check()` and the end of the block raise `SessionLost`. There are no default
+timeouts: `within` limits entering a block, and `fail_after` limits all calls inside it.
 """
 
 from __future__ import annotations
@@ -68,7 +67,7 @@ class LiveSession(KeptSession[ThreadCallers]):
 
 
 class Subscription(ThreadIterator[V | C], Generic[V, C]):
-    """An iterator over what a subscription tells; see `catalog.Subscription`."""
+    """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
     def __init__(self, callers: ThreadCallers, following: Following[V, C, Any]) -> None:
         super().__init__(callers, following)
@@ -76,7 +75,7 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
 
     @property
     def view(self) -> V:
-        """All there is as last known; follows the servers while the block lasts."""
+        """The last known state, which is updated in the background."""
         return self._callers.wait(immediate(lambda: self._following.view))
 
     @property
@@ -86,14 +85,14 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
 
     @property
     def connected(self) -> bool:
-        """Whether the last question was answered."""
+        """True if the last request was answered."""
         return self._following.connected
 
 
 class Catalog(Facade[ThreadCallers, api.Catalog]):
     """The methods of `catalog.Catalog`; made by `connect`.
 
-    They raise what those raise; and `NoServers` once the connection has ended.
+    They raise the same errors, and `NoServers` once the connection has ended.
     """
 
     def ask(self, request: Request[T]) -> T:

@@ -247,7 +247,7 @@ def _serve(parts: Parts, wan: Network | None) -> None:
 
 
 def _start_node_tasks(parts: Parts) -> None:
-    """Start what keeps the catalog up to date about this node."""
+    """Start the tasks that keep this node's catalog entries up to date."""
     config, random = parts.config, parts.random
     coordinate = CoordinateUpdates(
         parts.gossip, parts.access.ask_as_agent, interval=config.coordinate_interval, random=random
@@ -265,7 +265,7 @@ async def _run_server(
     machine: Callable[[], RestorableRegistry],
     ready: trio.Event,
 ) -> None:
-    """Found or join the cluster, then run the Raft server with the registry.
+    """Bootstrap or join the cluster, then run the Raft server with the registry.
 
     `ready` is set as soon as requests can be accepted; they are held until there is a leader.
     """

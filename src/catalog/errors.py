@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class CatalogError(Exception):
-    """The root of everything that the catalog raises on purpose."""
+    """The base class of the catalog's exceptions."""
 
 
 class ProtocolError(CatalogError, ValueError):
@@ -45,7 +45,7 @@ class ProtocolError(CatalogError, ValueError):
 
 
 class NotRegistered(CatalogError, LookupError):
-    """A report on something that this agent has not registered, or no longer has.
+    """The service or check is not registered with this agent.
 
     Nothing changed.
     Register the service (with its checks) first; after a removal, register it anew.
@@ -53,7 +53,7 @@ class NotRegistered(CatalogError, LookupError):
 
 
 class OutOfStep(CatalogError):
-    """An update that does not follow on what the subscriber has: something between is missing.
+    """An update does not continue the subscriber's copy, because changes in between are missing.
 
     The cache is unchanged and still answers with what it had.
     Ask for a fresh view (subscribe from index 0) and apply that.
@@ -63,10 +63,9 @@ class OutOfStep(CatalogError):
 class Refused(CatalogError):
     """The command was committed and refused; see `applied.refusal` for the reason.
 
-    The same on every replica, and final: the state is as if the command had not been sent, except
-    for the parts of a batch that say `ok`.
-    Read the state again and decide anew; sending the same command again gives the same answer
-    until somebody changes what it stumbled on.
+    The refusal is final and the same on every replica. The state is unchanged, except for the parts
+    of a batch that say `ok`. Read the state before you retry: the same command is refused again
+    until the cause has changed.
     """
 
     def __init__(self, applied: Applied) -> None:
@@ -75,15 +74,15 @@ class Refused(CatalogError):
 
 
 class SessionLost(CatalogError):
-    """A session ended, or a key was taken from it, before its owner let go of it.
+    """A session ended, or lost a key, before its owner released it.
 
-    What it held may be another's by now; the block that relied on it was cancelled.
-    Do not touch what the lock guards; begin anew to get it back.
+    Another session may hold the lock by now, so the block was cancelled. Stop using the protected
+    resource, and acquire the lock again.
     """
 
 
 class ConfigError(CatalogError, ValueError):
-    """A setting makes no sense.
+    """A setting is invalid.
 
     Nothing was started.
     The text names the setting; correct it.
@@ -91,25 +90,23 @@ class ConfigError(CatalogError, ValueError):
 
 
 class StartError(CatalogError):
-    """An agent could not start where or as it was told to.
+    """An agent could not start with its settings.
 
-    It is not running, and its directory is as it was.
-    The text says what stood in the way: a port that is taken, a directory of another agent or
-    cluster, addresses to join at which nobody answers.
+    It is not running, and its directory is unchanged. The message gives the cause: a port in use, a
+    directory of another agent or cluster, or join addresses that do not answer.
     """
 
 
 class AgentFailed(CatalogError):
     """An agent had to stop while it ran.
 
-    What was acknowledged is safe with the other servers, and on this one's disk as far as that can
-    be read.
-    The text says why; mend that, then start the agent again.
+    Acknowledged writes are safe on the other servers. The message gives the cause; fix it, then
+    restart the agent.
     """
 
 
 class Unavailable(CatalogError):
-    """It cannot be done now; it was tried for as long as the agent holds requests.
+    """The request could not be served within the agent's hold time (`AgentConfig.hold`).
 
     Nothing was written, so a retry is safe; its subclasses say what is missing.
     """
@@ -118,30 +115,29 @@ class Unavailable(CatalogError):
 class NoLeader(Unavailable):
     """The servers have no leader: too few of them are up or see each other.
 
-    Nothing was written.
-    Retry in some seconds; if it stays so, see that a majority of the servers is running.
+    Nothing was written. Retry in some seconds; if it stays so, see whether a majority of the
+    servers is running.
     """
 
 
 class NoServers(Unavailable):
     """No agent that could answer was reached.
 
-    Nothing was written.
-    See that the agents are running, and that the address is one of theirs.
+    Nothing was written. See whether the agents are running, and that the address is one of theirs.
     """
 
 
 class NoPath(Unavailable):
     """No server of the data centre that was named is known, or none of them was reached.
 
-    Nothing was written, here or there.
-    The text says which it is, and whom the last attempt was made at. Where the name is right, see
-    that the data centres are joined (`catalog join --wan`) and that the link between them works.
+    Nothing was written in either data centre. The message gives the cause and the server that was
+    tried last. If the name is correct, check that the data centres are joined (`catalog join
+    --wan`) and can reach each other.
     """
 
 
 class Busy(Unavailable):
-    """Too much is under way, here or at the leader.
+    """This agent or the leader has too many pending requests.
 
     Nothing was written.
     Back off, then retry.

@@ -32,7 +32,7 @@ class AgentCollector(Collector):
         self._agent = agent
 
     def describe(self) -> Iterator[Metric]:
-        """No metrics: their names are those of every agent, so they may not be unique."""
+        """Yield nothing, because all agents of a process use the same metric names."""
         yield from ()
 
     def collect(self) -> Iterator[Metric]:

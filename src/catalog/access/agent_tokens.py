@@ -40,7 +40,7 @@ class AgentTokens:
         self._saved = {} if self._path is None or not config.enabled else _load(self._path)
 
     def get(self, purpose: AgentToken) -> str:
-        """Return the token for a purpose alone; empty: there is none."""
+        """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
         return self._saved.get(purpose.value) or self._configured.get(purpose, "")
 
     @property

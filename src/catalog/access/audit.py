@@ -25,11 +25,11 @@ log = logging.getLogger("catalog")
 LINES_MAX: Final = 10_000
 """Lines that wait to be written."""
 NAMES: Final = ("name", "key", "prefix", "service_id", "check_id", "session", "node", "accessor")
-"""Fields of requests that say what they are about."""
+"""The request fields that name the affected resource."""
 
 
 class Audit:
-    """Writes decisions to the audit log; without a queue nothing."""
+    """Writes decisions to the audit log. Without a queue it does nothing."""
 
     def __init__(self, queue: Queue[logging.LogRecord] | None = None) -> None:
         self._queue = queue

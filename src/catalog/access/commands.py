@@ -1,7 +1,7 @@
 """The permissions that the commands of the catalog need.
 
-Whoever may write a node may also remove what is registered on it: a service can so be removed after
-its own token has ended.
+A token with write access to a node may also remove what is registered on it: so a service can be
+removed after its own token has ended.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What agents know about the names in requests; see `catalog.access.needs.Facts`."""
+"""Resolves the IDs in requests for authorization; see `catalog.access.needs.Facts`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from catalog.values.prepared_queries import PreparedQuery
 
 @frozen
 class RegistryFacts:
-    """The knowledge of a server."""
+    """Resolves IDs in a server's registry."""
 
     node: str
     registry: Registry
@@ -46,7 +46,7 @@ class RegistryFacts:
 
 @frozen
 class LocalFacts:
-    """The knowledge of any agent about its own services."""
+    """Resolves IDs among an agent's local services."""
 
     node: str
     local: LocalState

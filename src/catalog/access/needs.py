@@ -1,4 +1,4 @@
-"""What a request needs: each type of request declares it in `catalog.requests`.
+"""Required permissions. Each request type declares its own in `catalog.requests`.
 
     @request(needs=need("key", READ, "key"))    # read access to the key that the field `key` names
     @request(needs=FILTERED)                    # the result has only what the caller may read
@@ -40,7 +40,7 @@ class Need:
 
 
 class Facts(Protocol):
-    """What the agent that executes a request knows about the names in it; `None`: unknown."""
+    """Resolves the IDs in a request. Each method returns `None` for an unknown ID."""
 
     @property
     def node(self) -> str:

@@ -49,7 +49,7 @@ class Decision:
 
 
 class Permissions:
-    """What the holder of some policies may do."""
+    """The combined permissions of a set of policies."""
 
     def __init__(self, policies: Iterable[tuple[str, Iterable[Rule]]], default: Access) -> None:
         """Take policies as pairs of a name and rules; `default` counts where no rule matches."""

@@ -1,8 +1,8 @@
 """Finding the permissions of a token.
 
-A server looks into its replica. All other agents ask a server, and remember what they found: they
-go on with that while no server responds. That a token does not exist is never remembered. A server
-says so only after its replica has caught up with the leader's.
+A server reads its replica. Client agents ask a server and cache the result, which they keep using
+while no server responds. Unknown tokens are never cached, and a server reports a token as unknown
+only after it has caught up with the leader.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NOT_FOUND: Final = "ACL not found"
 CALLERS_MAX: Final = 10_000
 """Tokens whose permissions are remembered."""
 KNOWN_SECONDS: Final = 30.0
-"""After this time an agent that is no server asks again, as in Consul."""
+"""The cache TTL of tokens on client agents, as in Consul."""
 
 
 @frozen
@@ -134,7 +134,7 @@ class RemoteResolver:
         self._default = default
         self._primary = primary
         self._callers: dict[str, tuple[float, Caller]] = {}
-        """With the time until which each of them is not asked for again."""
+        """Cached callers with their expiry times."""
 
     async def find(self, secret: str) -> Caller:
         """See `Resolver.find`."""

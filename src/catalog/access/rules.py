@@ -32,7 +32,7 @@ RULES_BYTES_MAX: Final = 64 * 1024
 
 
 class Access(enum.Enum):
-    """What a rule grants. Each level includes the ones before it, except `DENY`."""
+    """The access level of a rule. Each level includes the ones before it, except `DENY`."""
 
     DENY = "deny"
     READ = "read"
@@ -113,7 +113,7 @@ def _load_hcl(text: str) -> Mapping[str, Any]:
         ) from error
     for word in UNNAMED:
         uses = list(re.finditer(rf"^[^#/]*?(?<![\w\"]){word}\s*=", text, re.MULTILINE))
-        if len(uses) > 1:  # the parser would keep the last one without a word
+        if len(uses) > 1:  # the parser would silently keep the last one
             raise RulesError(f"line {_line(text, uses[1].end())}: {word!r} is given twice")
     options = hcl2.SerializationOptions(
         with_comments=False, with_meta=True, explicit_blocks=False, strip_string_quotes=True

@@ -68,7 +68,7 @@ class AccessServer:
 
     @answers(ChangeAccess)
     async def change(self, request: ChangeAccess) -> Applied:
-        """Append a command to the log; nobody deletes the token that is used for that."""
+        """Append a command to the log. A token cannot delete itself."""
         command = request.command
         if isinstance(command, DeleteToken):
             own = self._replica.registry.tables.access.by_secret(request.acl_token)

@@ -191,7 +191,7 @@ class Catalog(Blocks):
         """Return the instances of a service; an unknown service has none.
 
         Args:
-            name: the service's.
+            name: the name of the service.
             healthy: true for healthy instances only.
             tag: return only instances with this tag.
             near: the name of a node; the nearest instances come first.
@@ -321,7 +321,7 @@ class Catalog(Blocks):
             name: shown to users.
             ttl: seconds in which the session must be renewed; `None`: it needs no renewal.
             behaviour: what happens to the session's keys when it ends.
-            lock_delay: seconds for which nobody can acquire these keys after that.
+            lock_delay: seconds for which no session can acquire these keys after that.
             checks: IDs of checks of the node or its services; the session ends when one of them
                 becomes critical.
 
@@ -427,7 +427,10 @@ class Catalog(Blocks):
 
 
 class Scoped(Catalog):
-    """A catalog whose requests name a data centre or a token; subscriptions send theirs alone."""
+    """A catalog that adds a data centre or a token to each request.
+
+    Its subscriptions are not multiplexed.
+    """
 
     def __init__(self, here: Catalog, **fields: str) -> None:
         Request(**fields)  # raises an error for invalid names

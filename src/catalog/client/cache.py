@@ -123,7 +123,7 @@ class KeyCache:
 
         Raises:
             OutOfStep: the update is of another prefix, starts later than the copy ends, or is a
-                whole older than the copy; the copy is unchanged.
+                full state older than the copy; the copy is unchanged.
 
         """
         if update.prefix != self.prefix:

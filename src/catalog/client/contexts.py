@@ -38,7 +38,7 @@ log = logging.getLogger("catalog")
 T = TypeVar("T")
 
 DEREGISTER_SECONDS = 2.0
-"""How long leaving `registered` may take; the agent goes on by itself after that."""
+"""The timeout for deregistering at the end of `registered`. The agent then continues alone."""
 REGISTER_PAUSE_SECONDS = (0.25, 5.0)
 """The first and the longest pause between attempts to register again."""
 SESSION_SECONDS = 15.0
@@ -145,7 +145,7 @@ class Blocks(ABC):
     async def _deregister(self, service_id: str, owner: str) -> None:
         with (
             trio.move_on_after(DEREGISTER_SECONDS, shield=True),
-            # It was removed by somebody else, or the agent will remove it in a moment.
+            # Another client removed it, or the agent will remove it shortly.
             suppress(NotRegistered, Unavailable, Indeterminate),
         ):
             await self.ask(Deregister(service_id, owner=owner))
@@ -165,7 +165,8 @@ class Blocks(ABC):
             name: shown to users.
             ttl: seconds without a renewal after which the session may end; it ends before twice
                 that time.
-            lock_delay: seconds for which nobody can acquire the keys of a session that was lost.
+            lock_delay: seconds for which no session can acquire the keys of a session that was
+                lost.
             behaviour: what happens to the session's keys at its end.
             service_checks: IDs of checks on the agent's node. The session ends when one of them
                 becomes critical, which is sooner than its TTL if a process is killed.

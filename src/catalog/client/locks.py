@@ -8,7 +8,7 @@ is cancelled with `SessionLost` (Chubby's session lease, Burrows 2006, section 2
 Locks are keys that a session holds:
 
 * a lock is one key;
-* a semaphore of size n is n keys under a prefix; holding any of them is being inside;
+* a semaphore of size n is n keys under a prefix; each holder has one of them;
 * the leader of an election holds its key, and the key's value says who that is.
 
 A process that was paused does not notice that it has lost a lock. Fencing tokens protect against
@@ -72,7 +72,7 @@ TEMPORARY: Final = (Refusal.UNKNOWN_NODE, Refusal.UNKNOWN_CHECK, Refusal.CHECK_C
 
 @frozen
 class Surroundings:
-    """What sessions and locks need from their client."""
+    """The parts of a client that sessions and locks use."""
 
     ask: Ask
     nursery: trio.Nursery
@@ -267,7 +267,7 @@ class Held(Lease):
     @property
     def token(self) -> FencingToken:
         """The fencing token: show it to the protected resource. It grows with each holder."""
-        assert self._token is not None, "the key is held before anybody sees this object"
+        assert self._token is not None, "the key is held before the caller gets this object"
         return self._token
 
     @property
@@ -357,7 +357,7 @@ class Held(Lease):
             return applied.refusal
 
     async def _watch(self) -> None:
-        """Notice when the key is taken away, because somebody deleted it."""
+        """Detect the loss of the key, for example because another client deleted it."""
         while True:
             query = Get(
                 self.key, after=self._index, wait=WAIT_SECONDS, consistency=Consistency.STALE

@@ -21,7 +21,7 @@ from catalog.values.unchecked import replaced
 from quorumkit.errors import first_error
 
 SIGN_OF_LIFE_SECONDS: Final = 5.0
-"""Without news the server answers after this time."""
+"""The server answers after this time even without changes, as a keepalive."""
 IDLE_SECONDS: Final = 1.0
 """Time without any request after which a session ends."""
 REQUESTS_MAX: Final = 1000
@@ -215,8 +215,8 @@ class Session:
         )
         if not answer.known:
             raise Unavailable("another server answers now, which does not have the subscriptions")
-        # On its way the answer became older. Only the time for which the server held the request
-        # is known, so all the rest counts as the way back.
+        # The answer has aged in transit, or while this process was paused. Only the time that the
+        # server held the request is known, so count all the rest as the return trip.
         now = trio.current_time()
         for one in new:
             one.accepted = asked if wait else now

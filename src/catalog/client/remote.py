@@ -33,9 +33,9 @@ T = TypeVar("T")
 
 HOLD_SECONDS: Final = 7.0
 WATCH_SECONDS: Final = 10.0
-"""Time between two looks at the agent. A connection that ends is noticed at once."""
+"""Time between two polls of the agent. A closed connection is noticed immediately."""
 RETRY_SECONDS: Final = 0.5
-"""Time between two looks at an agent that does not respond."""
+"""Time between two polls of an agent that does not respond."""
 LEARN_SECONDS: Final = 60.0
 """Time between two requests for the list of servers."""
 
@@ -107,7 +107,7 @@ class Client(Catalog):
         try:
             members = unpacked(await self._home.ask(Members(acl_token=self._token)))
         except PermissionDenied:
-            return  # requests say so to their callers
+            return  # the user's own requests report the error
         self._servers = [
             parse_address(member.address)
             for member in members
@@ -128,14 +128,14 @@ async def connect(
 
     Args:
         address: `host:port` of any agent.
-        cluster: refuse an agent of another cluster; `None`: take whichever is there.
+        cluster: refuse an agent of another cluster; `None`: accept any cluster.
         hold: for how many seconds a request is tried while no agent can be reached.
-        trust: what to show and check by TLS, if the agents use it.
+        trust: the certificates for TLS, if the agents use it.
         token: the secret of an access token, if the agents use them; see docs/access-control.md.
 
     Raises:
         ConfigError: `address` is not `host:port`.
-        NoServers: nobody answers there, or not an agent of `cluster`.
+        NoServers: no agent of `cluster` answers at this address.
 
     """
     home = parse_address(address)

@@ -73,7 +73,7 @@ class Following(ABC, Generic[V, C, N]):
         self._bell = trio.Event()
         self._closed = False
         self._alone = False
-        """True if no task runs beside the reader, whose `anext` then sends the requests."""
+        """True if there is no background task, so that `anext` sends the requests."""
         self._random = random
         self._pauses = pauses(*RETRY_SECONDS, random)
 
@@ -92,7 +92,7 @@ class Following(ABC, Generic[V, C, N]):
 
     @property
     def known(self) -> bool:
-        """True if `view` is more than an empty beginning."""
+        """True once the first state has been received."""
         return self._epoch is not None
 
     @property
@@ -114,7 +114,7 @@ class Following(ABC, Generic[V, C, N]):
     async def __anext__(self) -> V | C:
         """Wait for the next item; raise `StopAsyncIteration` once the subscription has ended."""
         if self._anew or self._changes or self._closed:
-            await trio.lowlevel.checkpoint()  # else waiting is one
+            await trio.lowlevel.checkpoint()  # otherwise the wait is the checkpoint
         while True:
             if self._anew:
                 self._anew = False
@@ -162,9 +162,9 @@ class Following(ABC, Generic[V, C, N]):
         if not first and news.epoch != self._epoch:
             self._copy.reset()
             self._epoch = None
-            raise OutOfStep("the cluster was founded anew; asking for all there is")
-        # The answer became older on its way, or while this process was paused. Only the time for
-        # which the server held the request is known, so all the rest counts as the way back.
+            raise OutOfStep("the cluster was bootstrapped again; requesting the full state")
+        # The answer has aged in transit, or while this process was paused. Only the time that the
+        # server held the request is known, so count all the rest as the return trip.
         answered = min(asked + news.held, trio.current_time())
         changes = self._absorb(news, now=max(answered - news.age, self._copy.contact))
         self._epoch = news.epoch

@@ -34,7 +34,7 @@ def _path(value: Path | str | None) -> Path | None:
 
 @frozen(kw_only=True)
 class AccessConfig:
-    """Who may do what; see docs/access-control.md."""
+    """Access control settings; see docs/access-control.md."""
 
     enabled: bool = field(default=False, validator=instance_of(bool))
     """Check the token of each request; the same on all agents of a cluster in the end."""

@@ -187,9 +187,9 @@ class AgentConfig:
     """Whether `catalog agent` leaves the cluster at SIGTERM and SIGINT. `None`: clients leave;
     servers transfer leadership, stop, and stay voters, so that they can come back."""
     bootstrap_expect: int = field(default=0, kw_only=True)
-    """The number of servers that found the cluster together: 1, or better 3 or 5. It must be the
-    same on all of them. Servers that have data ignore it. A server that finds an existing cluster
-    joins it in any case; 0: it waits for one."""
+    """The number of servers that bootstrap the cluster together: 1, or better 3 or 5. It must be
+    the same on all of them. Servers that have data ignore it. A server that finds an existing
+    cluster joins it in any case; 0: it waits for one."""
     datacenter: str = field(default="dc1", kw_only=True, validator=_check_datacenter)
     """The data centre of the agent. Agents of other data centres are only reached through the WAN
     gossip pool of the servers."""
@@ -221,7 +221,7 @@ class AgentConfig:
     acl: AccessConfig = field(
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
-    """Who may do what; by default everybody may do everything."""
+    """Access control settings. By default every request is allowed."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=_path)
     """The certificate (PEM) of the authority that signs those of all agents and clients.
     `catalog.config.tls` describes the certificates. Set all three of these, or none: no TLS."""
@@ -285,12 +285,12 @@ class AgentConfig:
         for name, bind, advertise in places:
             if advertise is None and parse_address(bind)[0] in WILDCARDS:
                 raise ConfigError(
-                    f"{name} {bind!r} listens everywhere, but nobody can connect to such an "
+                    f"{name} {bind!r} listens everywhere, but no peer can connect to such an "
                     f"address: say in {name.replace('bind', 'advertise')} where others reach this "
-                    f"agent"
+                    "agent"
                 )
         if self.bind_wan is not None and not self.server:
-            raise ConfigError("bind_wan is for servers: client agents meet their own only")
+            raise ConfigError("bind_wan is for servers: client agents do not join the WAN pool")
         if self.bind_wan is None and (
             self.advertise_wan or self.retry_join_wan or self.encrypt_wan
         ):
@@ -327,7 +327,7 @@ class AgentConfig:
     def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:
         """Return the settings of a single server in memory, for trying things out.
 
-        It elects itself soon: there is nobody whose heartbeats could be late.
+        Its election timeout is short, because it has no peers.
         """
         raft = quorum.config.Config(election_timeout=0.1)
         return cls(name, server=True, bind=bind, bootstrap_expect=1, raft=raft)

@@ -96,7 +96,7 @@ class Match:
     operator: str
     """`==`, `in`, `empty` or `matches`."""
     operand: Any
-    """What the selected part is compared with: a value of its type, or a `Pattern`."""
+    """The value or `Pattern` that the selected part is compared with."""
     negated: bool
     fields: Fields
 

@@ -74,9 +74,9 @@ class AntiEntropy:
         self._outputs_at = self._compare_at
         """When to compare the outputs of checks as well."""
         self._stored: dict[str, Stored] | None = None
-        """What the catalog has of this node; `None` if that must be read first."""
+        """The catalog's entries for this node; `None` if they must be read first."""
         self._index = 0
-        """The log index at which the catalog has that."""
+        """The log index of these entries."""
         self._errors: dict[str, CatalogError] = {}
         """Why the catalog does not have a registration, by its key."""
         self._version = self._saved = 0
@@ -85,7 +85,7 @@ class AntiEntropy:
         self._saving = trio.Lock()
         self._bell = trio.Event()
         self._wakes_at = self._compare_at
-        """When `run` continues without the bell."""
+        """The time at which `run` wakes up by itself."""
         self._service_bells: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         self._checks_bell = trio.Event()
@@ -101,7 +101,7 @@ class AntiEntropy:
         service, local = request.service, self.local
         before = local.registrations.get(service.id)
         if before is not None and request.owner and request.owner < before.owner:
-            return self._index  # somebody has taken over: see `Register.owner`
+            return self._index  # another owner has taken over: see `Register.owner`
         known, token = (None, "") if before is None else (before.service, before.token)
         if known is None and not is_host_name(service.name):
             log.warning(
@@ -109,7 +109,7 @@ class AntiEntropy:
                 service.name,
             )
         if known == service or service.enable_tag_override:
-            self._stored = None  # the catalog may have it otherwise by now
+            self._stored = None  # the catalog's entry may have changed
         now = trio.current_time()
         settings: dict[str, Any] = {"keep": request.keep, "owner": request.owner}
         local.register(service, now=now, token=request.acl_token, **settings)
@@ -271,7 +271,7 @@ class AntiEntropy:
     async def settle(self) -> int:
         """Return the index at which the catalog has all changes made until now; write if needed.
 
-        Raises what asking raises. The changes then stay here, and are written later.
+        Errors of the request to the servers are raised. The changes are then written later.
         """
         async with self._writing:
             if self.local.changed:
@@ -314,7 +314,8 @@ class AntiEntropy:
     async def _publish(self, key: str) -> int:
         """Write a changed registration to the disk and to the catalog; return the index.
 
-        Raises what asking raises, and `Refused` if the catalog refused this registration.
+        Raises the errors of the request to the servers, and `Refused` if the catalog refused this
+        registration.
         """
         self._registrations_changed(key)
         try:

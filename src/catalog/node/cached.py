@@ -29,7 +29,7 @@ Key: TypeAlias = tuple[str, str, str]
 
 COPIES_MAX: Final = 512
 RETRY_SECONDS: Final = 10.0
-"""Time between two looks whether an idle copy may end."""
+"""The interval for checking whether an idle copy can be dropped."""
 IDLE_SECONDS: Final = 600.0
 """Time after the last lookup at which a copy ends."""
 
@@ -63,7 +63,7 @@ class LookupCache:
         self._copies_max = copies_max
         self._authorized = authorized
         self._copies: dict[Key, Copy] = {}
-        """The one that was used last is the last."""
+        """The copies, least recently used first."""
         self._transport = Multiplexer(ask, nursery)
 
     async def lookup(self, request: Lookup) -> Reply[View]:

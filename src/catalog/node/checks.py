@@ -44,7 +44,7 @@ class CheckRunner:
         self._anti_entropy = anti_entropy
         self._random = random
         self._scripts = scripts
-        """True if script checks may run: whoever can register one can then run any program."""
+        """True if script checks may run. Any client that registers one can then run any program."""
         self._clients = probes.Clients()
 
     async def run(self) -> None:
@@ -84,7 +84,7 @@ class CheckRunner:
         return Status.CRITICAL, f"no answer within {check.timeout:g} s"
 
     async def _follow(self, check_id: str, check: AliasCheck) -> None:
-        """Report the status of what an alias check stands for, whenever it changes."""
+        """Report the status of an alias check's target whenever it changes."""
         after: int | None = None
         while True:
             try:
@@ -97,7 +97,7 @@ class CheckRunner:
 
 
 def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Result:
-    """Return the result of an alias check, given the node of what it stands for."""
+    """Return the result of an alias check, given its target's node."""
     what = f"service {check.service_id!r}" if check.service_id else "the node"
     if view is None:
         return Status.CRITICAL, f"{what}: its node is not in the catalog"

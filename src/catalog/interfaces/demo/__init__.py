@@ -1,8 +1,8 @@
-"""`catalog demo`: clusters of real processes, real work on them, and what kills they can take.
+"""`catalog demo` runs a cluster of real processes under load, and kills some of them.
 
-`story` tells it from the first process to the verdict, `wan_story` that of several data centres;
-`processes` starts, kills and clears away; `cluster` knows the agents, `load` writes keys and
-remembers which were acknowledged, `provider` and `consumer` are processes of their own that offer
-and use a service; `relay` is what lies between data centres; `display` shows it all.
-Nothing is imported here, so that the children start fast.
+`story` is the scenario for one data centre, and `wan_story` the one for several. `processes`
+manages child processes, and `cluster` the agents. `load` writes keys and records which were
+acknowledged. `provider` and `consumer` are processes that offer and use a service. `relay`
+simulates the WAN, and `display` shows the progress. This module imports nothing, so that child
+processes start quickly.
 """

@@ -1,4 +1,4 @@
-"""The agents of the demo: real `catalog agent` processes on loopback, and how they are doing."""
+"""Starts and monitors the demo's `catalog agent` processes on the loopback interface."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from quorumkit.errors import first_error
 __all__ = ["AgentProcess", "Cluster"]
 
 LOOK_SECONDS = 0.2
-"""How often each server is asked how it is doing."""
+"""The interval for polling each server's state."""
 ANSWER_SECONDS = 2.0
 STARTS_MAX = 3
-"""A port that was free may be taken by the time the agent binds it; then all starts anew."""
+"""Attempts to start the cluster. A free port may be taken before an agent binds it."""
 LISTEN_LOOK_SECONDS = 0.05
 
 
 @define(eq=False)
 class AgentProcess:
-    """One agent: what it is told, and the process that runs it."""
+    """The settings and the process of one agent."""
 
     name: str
     address: str
@@ -37,7 +37,7 @@ class AgentProcess:
 
     @property
     def alive(self) -> bool:
-        """Whether it should answer."""
+        """True if the agent was started and not killed."""
         return self.child is not None and not self.child.killed
 
     def kill(self) -> None:
@@ -60,10 +60,10 @@ class Cluster:
     edge: AgentProcess = field(init=False)
     """The client agent."""
     _noted: trio.Event = field(factory=trio.Event)
-    """Set, and replaced, when a server has given account of itself."""
+    """An event that is set, and then replaced, after each poll of a server."""
 
     async def start(self) -> None:
-        """Start all agents; with other ports once more if somebody was faster with one of them.
+        """Start all agents, and retry with other ports if one is taken.
 
         Raises:
             ChildDied: an agent ended by itself.
@@ -94,7 +94,7 @@ class Cluster:
                 return
 
     async def _wait_listening(self, agent: AgentProcess) -> None:
-        """Wait until an agent answers; whoever else may listen there is of another cluster."""
+        """Wait until the agent answers with this cluster's name."""
         while True:
             try:
                 async with catalog.connect(agent.address, cluster=self.name):
@@ -103,7 +103,7 @@ class Cluster:
                 await trio.sleep(LISTEN_LOOK_SECONDS)
 
     def launch(self, agent: AgentProcess) -> None:
-        """Start the process of an agent, again after a kill."""
+        """Start or restart the process of an agent."""
         agent.child = self.household.start(agent.name, "catalog", *agent.arguments)
         if agent.name in self.servers:
             self.scene.servers[agent.name] = ServerState(agent.name, agent.address)
@@ -119,17 +119,17 @@ class Cluster:
         return [one.address for one in (*self.servers.values(), self.edge) if one.alive]
 
     def states(self) -> list[ServerState]:
-        """Return how its servers are doing."""
+        """Return the state of each server."""
         return [self.scene.servers[name] for name in self.servers if name in self.scene.servers]
 
     def leader(self) -> AgentProcess | None:
-        """Return who leads by its own account, in the newest term; `None`: nobody does."""
+        """Return the server that claims to lead in the newest term, or `None`."""
         states = [one for one in self.states() if one.role == "leader"]
         newest = max(states, key=lambda one: one.term, default=None)
         return None if newest is None else self.servers[newest.name]
 
     async def wait_leader(self) -> AgentProcess:
-        """Wait until a server leads, and the others of those alive know of it."""
+        """Wait until there is a leader that all running servers know."""
         while True:
             leader = self.leader()
             roles = [one.role for one in self.states() if one.role != "killed"]
@@ -152,7 +152,7 @@ class Cluster:
             await self._noted.wait()
 
     async def observe(self, agent: AgentProcess) -> None:
-        """Keep the scene's account of a server up to date, for ever."""
+        """Poll a server and update its displayed state, until cancelled."""
         while True:
             try:
                 async with catalog.connect(agent.address) as client:

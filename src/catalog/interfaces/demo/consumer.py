@@ -4,8 +4,8 @@ The work is real: it sends the source files of Python's standard library, one af
 providers in turn, and compares each answer with its own count.
 A provider that does not answer costs an error, and the text goes to the next one: no work is lost.
 
-What happens is printed for the demo as lines of JSON: `{"list": [...], "index": ...}` whenever the
-list of healthy providers changes, and `{"calls": ..., "errors": {...}, ...}` a few times a second.
+Progress is printed for the demo as lines of JSON: `{"list": [...], "index": ...}` whenever the list
+of healthy providers changes, and `{"calls": ..., "errors": {...}, ...}` a few times a second.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ __all__ = ["Consumer", "main", "texts"]
 
 TEXTS_MAX = 100
 CALL_TIMEOUT_SECONDS = 10.0
-"""A killed provider refuses at once; who is merely slow on a busy machine shall not be blamed."""
+"""A generous timeout for busy machines. A killed provider refuses connections immediately."""
 PAUSE_SECONDS = 0.02
-"""Between two calls of one worker: the demo shall leave the machine some air."""
+"""The pause between two calls of a worker, which limits the CPU load."""
 ASK_SECONDS = 0.2
-"""Between two looks at a prepared query."""
+"""The interval for polling a prepared query."""
 REPORT_SECONDS = 0.25
 WORKERS = 2
 
@@ -52,32 +52,32 @@ def texts() -> list[str]:
 
 @define
 class Consumer:
-    """What one consumer knows and has done."""
+    """The provider list and the call counters of one consumer."""
 
     healthy: tuple[Instance, ...] = ()
     """The providers to call, as the catalog has them."""
     calls: int = 0
-    """Answered, and rightly."""
+    """Calls with a correct answer."""
     wrong: int = 0
-    """Answered otherwise than our own count."""
+    """Calls with a wrong answer."""
     errors: Counter[str] = field(factory=Counter)
     """Calls that failed, by provider."""
     host: str = "127.0.0.1"
-    """Where its calls come from."""
+    """The source address of its calls."""
     _changed: trio.Event = field(factory=trio.Event)
     _turn: int = 0
 
     async def follow(self, client: catalog.Client, service: str) -> None:
-        """Keep the list as a subscription says."""
+        """Update the provider list from a subscription."""
         async with client.subscribe(service) as subscription:
             async for _ in subscription:
                 view = subscription.view.select(healthy=True)
                 self.take(view.instances, view.index)
 
     async def ask(self, client: catalog.Client, query: str) -> None:
-        """Keep the list as a prepared query gives it, asked again and again."""
+        """Update the provider list by polling a prepared query."""
         while True:
-            with suppress(catalog.Unavailable):  # then the old list will do for a while
+            with suppress(catalog.Unavailable):  # keep the old list
                 found = await client.ask(ExecuteQuery(query))
                 if found.value is not None:
                     instances = sorted(found.value.instances, key=lambda one: one.service.id)
@@ -85,7 +85,7 @@ class Consumer:
             await trio.sleep(ASK_SECONDS)
 
     def take(self, instances: tuple[Instance, ...], index: int) -> None:
-        """Call these from now on, and print them if they are others than before."""
+        """Replace the provider list, and print it if it has changed."""
         if instances != self.healthy:
             self.healthy = instances
             self._changed.set()
@@ -93,7 +93,7 @@ class Consumer:
             emit({"list": [one.service.id for one in instances], "index": index})
 
     async def work(self, tasks: itertools.cycle[tuple[str, dict[str, Any]]]) -> None:
-        """Have texts counted, for ever."""
+        """Send texts to the providers, until cancelled."""
         for text, expected in tasks:
             answered = False
             while not answered:
@@ -185,7 +185,7 @@ def main() -> None:
     parser.add_argument("--agent", required=True)
     parser.add_argument("--service", default="words")
     parser.add_argument("--query", help="a prepared query to ask, instead of subscribing")
-    parser.add_argument("--host", default="127.0.0.1", help="where its calls come from")
+    parser.add_argument("--host", default="127.0.0.1", help="the source address of its calls")
     trio.run(consume, parser.parse_args())
 
 

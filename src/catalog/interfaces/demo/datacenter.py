@@ -25,12 +25,12 @@ __all__ = ["Datacenter", "start_datacenters"]
 
 LOOK_SECONDS = 0.1
 PROVIDER_HOST = 100
-"""That of the first provider is the next one."""
+"""Providers get the host numbers after this one."""
 
 
 @define(eq=False)
 class Datacenter:
-    """A data centre, and who works there."""
+    """A data centre with its cluster, providers and writers."""
 
     site: Site
     cluster: Cluster
@@ -40,12 +40,12 @@ class Datacenter:
 
     @property
     def name(self) -> str:
-        """As its agents know it."""
+        """The name of the data centre."""
         return self.site.name
 
     @property
     def address(self) -> str:
-        """Where its client agent is asked."""
+        """The address of its client agent."""
         return self.cluster.edge.address
 
     @property
@@ -54,7 +54,7 @@ class Datacenter:
         return frozenset(self.providers)
 
     async def offer(self, number: int) -> None:
-        """Start a provider, again after a kill."""
+        """Start or restart a provider."""
         name = f"words-{number}.{self.name}"
         bind, advertise = await self.site.publish(PROVIDER_HOST + number)
         self.providers[name] = self.cluster.household.start(
@@ -70,7 +70,7 @@ class Datacenter:
             child.kill()
 
     async def keep_query(self, others: Iterable[Datacenter]) -> None:
-        """Keep a prepared query for providers: where none is here, in the first that has some."""
+        """Create a prepared query for providers, with failover to the other data centres."""
         failover = Failover(datacenters=[other.name for other in others])
         service = QueryService("words", failover)
         async with catalog.connect(self.address) as client:
@@ -109,7 +109,7 @@ class Datacenter:
 async def start_datacenters(
     household: Household, scene: Scene, relay: Relay, *, count: int, size: int
 ) -> list[Datacenter]:
-    """Start data centres with so many servers each; all are told one address of the first."""
+    """Start the data centres. All of them join through one address of the first."""
     started: list[Datacenter] = []
     for number in range(1, count + 1):
         join = relay.gates[started[0].site.host(1)].address if started else None

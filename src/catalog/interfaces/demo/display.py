@@ -1,4 +1,4 @@
-"""What a person sees: a live panel on a terminal with rich, else plain lines as things happen."""
+"""The demo's output: a live panel on a terminal with rich, or else plain lines."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ __all__ = ["Display", "Lines", "Nothing", "choose", "showing"]
 
 PAINT_SECONDS = 0.2
 STATE_SECONDS = 2.0
-"""How often plain lines say how things stand while nothing happens."""
+"""The interval between status lines while nothing happens."""
 
 
 class Display(Protocol):
     """Something that shows a scene."""
 
     def paint(self, scene: Scene) -> None:
-        """Show how things stand; called a few times a second."""
+        """Show the current state; called a few times a second."""
 
     def open(self) -> AbstractContextManager[object]:
         """Take the terminal for as long as the demo runs."""
@@ -38,13 +38,13 @@ class Nothing:
         """Do nothing."""
 
     def open(self) -> AbstractContextManager[object]:
-        """Take nothing."""
+        """Do nothing, because this display needs no terminal."""
         return nullcontext()
 
 
 @define
 class Lines:
-    """One line for each thing that happens, and now and then one for how things stand."""
+    """Prints a line for each event, and a status line periodically."""
 
     shown: int = 0
     stated: float = 0.0
@@ -60,7 +60,7 @@ class Lines:
             self._say(self.stated, state_of(scene))
 
     def open(self) -> AbstractContextManager[object]:
-        """Take nothing: lines need no terminal."""
+        """Do nothing, because this display needs no terminal."""
         return nullcontext()
 
     def _say(self, at: float, text: str) -> None:
@@ -69,7 +69,7 @@ class Lines:
 
 
 def state_of(scene: Scene) -> str:
-    """Return how things stand, in one line."""
+    """Return the current state as one line."""
     states = scene.servers.values()
     roles = ", ".join(f"{one.name} {one.role}" for one in states if one.role != "follower")
     return (
@@ -92,7 +92,7 @@ def choose(*, quiet: bool) -> Display:
 
 @asynccontextmanager
 async def showing(display: Display, scene: Scene) -> AsyncIterator[None]:
-    """Show the scene for as long as the block lasts, and how it stood at the end."""
+    """Show the scene during the block, and its final state at the end."""
 
     async def repaint() -> None:
         while True:

@@ -1,7 +1,7 @@
 """Run a module as `python -m` would, and die when the parent does, however it dies.
 
 `python -m catalog.interfaces.demo.leash PARENT MODULE ARGUMENT...` is how the demo starts each of
-its processes: a demo that is killed with SIGKILL cannot clear away its children, so they see to it
+its processes: a demo that is killed with SIGKILL cannot stop its children, so they must exit by
 themselves.
 
 On Linux the kernel does it: PR_SET_PDEATHSIG sends the signal when the thread that started us
@@ -26,7 +26,7 @@ LOOK_SECONDS = 0.5
 
 
 def main(arguments: list[str]) -> None:
-    """Tie our life to the process `arguments[0]`, and become the module `arguments[1]`."""
+    """Run the module `arguments[1]`, and exit when the process `arguments[0]` does."""
     parent, module, *rest = arguments
     tie(int(parent))
     sys.argv = [module, *rest]
@@ -34,12 +34,12 @@ def main(arguments: list[str]) -> None:
 
 
 def tie(parent: int) -> None:
-    """See to it that this process ends with its parent."""
+    """Make this process exit with its parent."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     else:
         threading.Thread(target=_look_after, args=(parent,), daemon=True).start()
-    if os.getppid() != parent:  # it ended before the leash was on
+    if os.getppid() != parent:  # the parent has already exited
         os.kill(os.getpid(), signal.SIGKILL)
 
 

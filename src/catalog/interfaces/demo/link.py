@@ -1,6 +1,6 @@
-"""The way from one data centre to another: what it delays, what it loses, what is on it.
+"""A model of a WAN link, with delay, loss and packets in transit.
 
-Pure: times are told and chance is handed in; the sockets are `catalog.interfaces.demo.relay`'s.
+The caller supplies time and randomness. `catalog.interfaces.demo.relay` has the sockets.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ class Link:
     """One direction between two data centres; it may be changed at any time."""
 
     delay: float = 0.0
-    """Seconds that everything takes."""
+    """The one-way delay in seconds."""
     jitter: float = 0.0
-    """Up to so many seconds more, each time anew: datagrams may overtake each other."""
+    """The maximum random extra delay in seconds, which can reorder datagrams."""
     loss: float = 0.0
     """The share of packets that never arrive."""
     random: Random = field(factory=Random, repr=False)
@@ -41,15 +41,15 @@ class Link:
 
 @define
 class Transit(Generic[Thing]):
-    """What is on its way, until its time has come."""
+    """A queue of packets in transit, ordered by arrival time."""
 
     room: int
-    """For so many things; one more is lost, as at a router whose queue is full."""
+    """The capacity. Further packets are dropped, as by a router with a full queue."""
     _heap: list[tuple[float, int, Thing]] = field(factory=list)
-    _count: int = 0  # keeps the order of what arrives at the same time, and things uncompared
+    _count: int = 0  # breaks ties, so that packets are never compared
 
     def put(self, thing: Thing, *, arrival: float) -> bool:
-        """Send a thing on its way; return whether there was room."""
+        """Queue a packet; return False if the queue is full."""
         if len(self._heap) >= self.room:
             return False
         self._count += 1
@@ -58,11 +58,11 @@ class Transit(Generic[Thing]):
 
     @property
     def deadline(self) -> float:
-        """When the next thing arrives; `inf`: nothing is on its way."""
+        """The arrival time of the next packet; `inf` if there is none."""
         return self._heap[0][0] if self._heap else inf
 
     def take(self, now: float) -> list[Thing]:
-        """Take what has arrived, the earliest first."""
+        """Remove and return the packets that have arrived, earliest first."""
         arrived = []
         while self.deadline <= now:
             arrived.append(heappop(self._heap)[2])

@@ -1,10 +1,7 @@
 """The write load: writers with keys of their own, and a ledger of what was acknowledged.
 
-Every write has a key that nobody else writes and that is written once, so an attempt may be
-repeated without harm, whatever became of the one before.
-A write counts as acknowledged when `put` returned; one that ended in an error, because a leader
-died or nobody could tell what became of it, is simply tried again, with the same key and value,
-at the next agent.
+Each write has a unique key, so retries are harmless. A write counts as acknowledged when `put`
+returns. After an error it is retried at the next agent, with the same key and value.
 """
 
 from __future__ import annotations
@@ -20,22 +17,22 @@ import catalog
 __all__ = ["Ledger", "Writer", "start_writers", "stop_writers", "value_of"]
 
 ATTEMPT_TIMEOUT_SECONDS = 8.0
-"""An agent rides over a change of leader by itself; after this long the writer asks another."""
+"""After this timeout a writer tries another agent. Agents handle leader changes themselves."""
 PAUSE_SECONDS = 0.01
-"""Between two writes of one writer: the machine has other things to do, and all is read back."""
+"""The pause between two writes of a writer. It limits the load and the data to verify."""
 RETRY_SECONDS = 0.05
 WINDOW_SECONDS = 1.0
-"""Over which `Ledger.rate` is taken."""
+"""The window over which `Ledger.rate` is measured."""
 
 
 def value_of(key: str) -> bytes:
-    """Return the value that is written under a key: it can be told from any other's."""
+    """Return the unique value for a key."""
     return hashlib.sha256(key.encode()).hexdigest().encode()
 
 
 @define
 class Ledger:
-    """What became of the writes."""
+    """Records acknowledged writes and retries."""
 
     acknowledged: dict[str, bytes] = field(factory=dict)
     index: int = 0
@@ -57,7 +54,7 @@ class Ledger:
                 event.set()
 
     def rate(self, now: float) -> float:
-        """Return the acknowledged writes per second, of late."""
+        """Return the recent rate of acknowledged writes per second."""
         self._times = [time for time in self._times if time > now - WINDOW_SECONDS]
         return len(self._times) / WINDOW_SECONDS
 
@@ -78,7 +75,7 @@ class Ledger:
 
 @define
 class Writer:
-    """One writer: writes one key after the other, until it is told to stop."""
+    """Writes one key after another until it is stopped."""
 
     name: str
     ledger: Ledger
@@ -129,7 +126,7 @@ def start_writers(
 
 
 async def stop_writers(writers: Sequence[Writer]) -> None:
-    """Let writers end what they are at, and stop."""
+    """Stop the writers after their current writes."""
     for writer in writers:
         writer.stopping = True
     for writer in writers:

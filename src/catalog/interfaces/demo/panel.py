@@ -1,4 +1,4 @@
-"""The live panel: who leads, what the consumer sees, what happened, how far it is (needs rich)."""
+"""The live panel with servers, consumer, timeline and progress. It needs rich."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Panel:
         return self._live
 
     def paint(self, scene: Scene) -> None:
-        """Paint how things stand."""
+        """Draw the current state."""
         self._live.update(self.render(scene), refresh=True)
 
     def render(self, scene: Scene) -> RenderableType:

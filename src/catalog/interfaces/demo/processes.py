@@ -1,10 +1,8 @@
-"""The processes of the demo: started, watched, killed, and cleared away with all their files.
+"""Starts, monitors and kills the demo's processes, and removes their files.
 
-Every child is the leader of a session of its own, so that a Ctrl-C at the terminal reaches the
-demo alone, which then ends the others; and every child is on a leash (see `leash`), so that it
-ends even where the demo could not see to it.
-Only what was started here is ever signalled, by its process id while it is not yet waited for, so
-that the id cannot have passed to a stranger.
+Each child runs in its own session, so Ctrl-C reaches only the demo, which then stops the children.
+Each child also exits if the demo is killed (see `leash`). The demo signals only its own children,
+and only before it has reaped them, so their process IDs cannot have been reused.
 """
 
 from __future__ import annotations
@@ -25,14 +23,14 @@ from attrs import define, field
 __all__ = ["Child", "ChildDied", "Household"]
 
 LOOK_SECONDS = 0.05
-"""How often it is looked whether a child died."""
+"""The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300
 LINE_BYTES_MAX = 1 << 20
 """The longest line that a child may print."""
 
 
 class ChildDied(Exception):
-    """A process of the demo ended by itself; the demo is over, and everything is cleared away."""
+    """A child process exited unexpectedly. The demo stops and cleans up."""
 
     def __init__(self, child: Child, last_words: str) -> None:
         super().__init__(
@@ -49,14 +47,14 @@ class Child:
     name: str
     process: subprocess.Popen[bytes]
     log: Path
-    """What it says on standard error."""
+    """The file that receives its standard error."""
     output: int | None = None
     """The reading end of its standard output, until `lines` takes it."""
     killed: bool = False
 
     @property
     def alive(self) -> bool:
-        """Whether it still runs."""
+        """True while the process runs."""
         return self.process.poll() is None
 
     def kill(self) -> None:
@@ -66,7 +64,7 @@ class Child:
         self.process.wait()
 
     def last_words(self) -> str:
-        """Return the last line of its log that says something (frames of tracebacks do not)."""
+        """Return the last line of its log, ignoring traceback frames."""
         with contextlib.suppress(OSError):
             lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
             said = [line.strip(" |+-") for line in lines if any(map(str.isalpha, line))]
@@ -89,7 +87,7 @@ class Child:
 
 @define
 class Household:
-    """All the processes of one demo, and the directory where they keep their things."""
+    """All child processes of one demo, and their working directory."""
 
     directory: Path
     keep: bool
@@ -98,7 +96,7 @@ class Household:
 
     @classmethod
     def open(cls, keep: Path | None) -> Household:
-        """Return an empty household in `keep`, or in a temporary directory.
+        """Create the working directory at `keep`, or in a temporary place.
 
         Raises:
             OSError: the directory cannot be made.
@@ -140,7 +138,7 @@ class Household:
         return child
 
     async def watch(self) -> None:
-        """Raise `ChildDied` as soon as a child ends that nobody killed."""
+        """Raise `ChildDied` as soon as a child exits unexpectedly."""
         while True:
             for child in self.children:
                 if not child.killed and not child.alive:
@@ -165,4 +163,4 @@ class Household:
 SIGNALS = tuple(
     getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
 )
-"""What ends a demo early; it clears away first."""
+"""The signals that make the demo clean up and exit."""

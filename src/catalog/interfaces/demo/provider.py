@@ -75,7 +75,7 @@ class WordHandler(BaseHTTPRequestHandler):
         self.wfile.write(data)
 
     def log_message(self, format: str, *args: object) -> None:
-        """Say nothing: a line per request would be the larger part of the work."""
+        """Do not log requests, which would cost more than serving them."""
 
 
 class WordServer(ThreadingHTTPServer):
@@ -90,13 +90,13 @@ class WordServer(ThreadingHTTPServer):
 
     @property
     def address(self) -> Address:
-        """Where it listens."""
+        """The listening address."""
         host, port = self.server_address[:2]
         return str(host), port
 
 
 async def offer(agent: str, server: WordServer, address: Address, interval: float) -> None:
-    """Register the server at an agent, with an HTTP check, for as long as we live."""
+    """Register the server at an agent, with an HTTP check, while this process runs."""
     host, port = address
     service = Service(
         "words",
@@ -113,7 +113,7 @@ async def offer(agent: str, server: WordServer, address: Address, interval: floa
     )
     async with catalog.connect(agent) as client:
         with contextlib.suppress(catalog.Unavailable, catalog.Indeterminate):
-            await client.register(service)  # if it cannot now, the agent does as soon as it can
+            await client.register(service)  # after an error the agent retries by itself
         await trio.sleep_forever()
 
 

@@ -1,11 +1,10 @@
-"""The Internet between the demo's data centres: a relay before each server, in user space.
+"""A user-space relay that simulates the WAN between the demo's data centres.
 
-Every server has a gate here: an address at which those of other data centres reach it (its
-`advertise_wan`). The servers' own addresses differ by their hosts, so the gate at which a packet
-arrives says whom it is for, and the host that it comes from says who sent it. It travels over the
-link between their data centres, and leaves from the sender's gate: whoever answers there is heard,
-by the same way back. Datagrams are delayed, lost and cut off one by one. Of a connection nothing is
-lost: what does not pass is sent again a little later, as TCP does, and all behind it waits.
+Each server has a gate: the relay address at which other data centres reach it (its
+`advertise_wan`). The gate identifies a packet's receiver, and the source host identifies its
+sender. The packet crosses the link between their data centres and leaves from the sender's gate, so
+replies take the same path back. Datagrams are delayed or dropped individually. Lost data of a
+connection is retransmitted and delays the data after it, as in TCP.
 """
 
 from __future__ import annotations
@@ -24,26 +23,26 @@ from rumor.trio.ports import SocketPort, open_sockets
 __all__ = ["Gate", "Relay"]
 
 DATAGRAMS_MAX = 10_000
-"""On their way at a time, over all links."""
+"""The limit on datagrams in transit, over all links."""
 CHUNKS_MAX = 64
-"""On their way at a time in one direction of a connection; then its sender must wait."""
+"""The limit on chunks in transit in one direction of a connection; then the sender waits."""
 CONNECTIONS_MAX = 1000
-"""To one server at a time; one more is closed."""
+"""The limit on connections to one server; further ones are closed."""
 RESEND_SECONDS = 0.2
-"""After which a lost piece of a connection is sent again; TCP's smallest timeout in Linux."""
+"""The retransmission timeout; this is TCP's minimum in Linux."""
 INSIDE = Link()
 """Within a data centre nothing is delayed or lost."""
 
 
 @define(eq=False)
 class Gate:
-    """Where one server is reached from other data centres, and what it has sent to them."""
+    """The public address of one server, and counters of its WAN traffic."""
 
     datacenter: str
     port: SocketPort
     server: Address
     connections: int = 0
-    """Open ones to it."""
+    """The number of open connections to the server."""
     packets: int = 0
     """Datagrams, and pieces of connections."""
     traffic: int = 0
@@ -51,7 +50,7 @@ class Gate:
 
     @property
     def address(self) -> str:
-        """Where they reach it."""
+        """The address that other data centres use."""
         return format_address(self.port.address)
 
     def count(self, receiver: Gate, data: bytes) -> None:
@@ -77,7 +76,7 @@ class Relay:
         self.nursery.start_soon(self._deliver)
 
     async def publish(self, datacenter: str, address: str) -> str:
-        """Return the address at which others reach a server, and go on to its own.
+        """Return a public address that the relay forwards to the server's own.
 
         A host keeps its gate: a server that starts anew at another port is reached as before.
 
@@ -147,7 +146,7 @@ class Relay:
 
     async def _connect(self, sender: Gate, receiver: Gate, stream: trio.SocketStream) -> None:
         there, back = self._link(sender, receiver), self._link(receiver, sender)
-        for link in (there, back):  # the handshake: our kernel has answered it too soon
+        for link in (there, back):  # simulate the handshake's round trip
             await _wait_passage(link)
             await trio.sleep(link.latency())
         host, _ = sender.port.address

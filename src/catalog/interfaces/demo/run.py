@@ -1,8 +1,7 @@
-"""`catalog demo`: stage the story, clear away whatever happens, give the verdict.
+"""Runs the demo's scenario, cleans up, and prints the result.
 
-A signal, a child that dies by itself, a limit that passes: each ends the story early, and each
-takes the same way out, on which all processes are ended and all files removed, before anything
-else is said.
+A signal, a crashed child or a timeout ends the scenario early. In each case all processes are
+stopped and all files are removed before the result is printed.
 """
 
 from __future__ import annotations
@@ -30,18 +29,18 @@ from quorumkit.errors import first_error
 __all__ = ["Options", "run"]
 
 REST_SECONDS = 45.0
-"""For all but the undisturbed load; a machine that needs longer is too busy to show anything."""
+"""The time limit for the whole demo, excluding the load phase."""
 WAN_REST_SECONDS = 80.0
 """The same where there are several data centres."""
 
 
 @frozen
 class Options:
-    """What the command line says."""
+    """The command-line options."""
 
     seconds: float = 5.0
     servers: int = 3
-    """In each data centre."""
+    """The number of servers in each data centre."""
     datacenters: int = 1
     json: bool = False
     keep: Path | None = None
@@ -117,8 +116,8 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
                 ("providers back:", summary.wan_return_s, "the consumer called them again"),
                 ("WAN healed:", summary.wan_heal_s, "each had read what the others wrote"),
                 ("leader killed:", summary.failover_s, "the next write was acknowledged"),
-                ("provider killed:", summary.provider_removed_s, "nobody was sent there"),
-                ("node killed:", summary.node_removed_s, "nobody was sent there"),
+                ("provider killed:", summary.provider_removed_s, "it got no more calls"),
+                ("node killed:", summary.node_removed_s, "it got no more calls"),
                 ("server restarted:", summary.catch_up_s, "it had caught up"),
             )
             if then is not None

@@ -1,4 +1,4 @@
-"""What is known at a moment of the demo, and the summary that is left of it at the end."""
+"""The demo's current state and its final summary."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ServerState:
 
 @define
 class ConsumerReport:
-    """What the consumer last said of itself."""
+    """The consumer's latest counters."""
 
     providers: tuple[str, ...] = ()
     calls: int = 0
@@ -40,7 +40,7 @@ class ConsumerReport:
 
 @define
 class Moment:
-    """Something that happened."""
+    """An event in the timeline."""
 
     at: float
     """Seconds since the demo began."""
@@ -51,23 +51,23 @@ class Moment:
 
 @define
 class Summary:
-    """The object that `catalog demo --json` prints; durations in seconds, None: never came."""
+    """The object that `catalog demo --json` prints; durations in seconds, None: not reached."""
 
     ok: bool = False
     datacenters: int = 1
     servers: int = 0
-    """In each data centre."""
+    """The number of servers in each data centre."""
     leader_before: str | None = None
     leader_after: str | None = None
     failover_s: float | None = None
     """From the kill of the leader to the first acknowledgement of a write begun after it."""
     acknowledged_writes: int = 0
     lost_writes: int | None = None
-    """Acknowledged, and not to be read at the end; None: it did not come to the check."""
+    """Acknowledged writes that were missing at the end; None if the check did not run."""
     provider_removed_s: float | None = None
     """From the kill of a provider until it had left the consumer's list."""
     node_removed_s: float | None = None
-    """From the kill of the client agent and all beside it until its services had left the list."""
+    """From the kill of the client agent's node until its services had left the list."""
     catch_up_s: float | None = None
     """From the start of the old leader until it had applied what was committed by then."""
     wan_failover_s: float | None = None
@@ -94,7 +94,7 @@ class Summary:
 
 @define
 class Scene:
-    """Everything a display may show; the story changes it, a display only reads."""
+    """The displayed state. The scenario changes it, and displays only read it."""
 
     began: float = field(factory=trio.current_time)
     phases: tuple[str, ...] = ()
@@ -103,9 +103,9 @@ class Scene:
     servers: dict[str, ServerState] = field(factory=dict)
     consumer: ConsumerReport = field(factory=ConsumerReport)
     ledgers: dict[str, Ledger] = field(factory=dict)
-    """What became of the writes, by who made them."""
+    """The record of writes for each group of writers."""
     links: str | None = None
-    """How it stands between the data centres, if there are several."""
+    """The state of the WAN links, if there are several data centres."""
     timeline: list[Moment] = field(factory=list)
     summary: Summary = field(factory=Summary)
 
@@ -116,7 +116,7 @@ class Scene:
 
     @property
     def acknowledged(self) -> int:
-        """How many writes were."""
+        """The number of acknowledged writes."""
         return sum(len(ledger.acknowledged) for ledger in self.ledgers.values())
 
     async def play(self, phases: Mapping[str, Callable[[], Awaitable[None]]]) -> None:

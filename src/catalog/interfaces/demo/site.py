@@ -1,4 +1,4 @@
-"""Where on loopback the demo's processes are: alone, or in a data centre among several."""
+"""Assigns loopback addresses to the demo's processes and data centres."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["HOST", "Site", "free_port"]
 
 HOST = "127.0.0.1"
 PORTS = range(20_000, 30_000)
-"""Below the ports that systems give to outgoing connections, lest one of those is quicker."""
+"""A range below the ephemeral ports, so that outgoing connections cannot take them."""
 
 
 def free_port(host: str = HOST) -> int:
@@ -34,30 +34,30 @@ def free_port(host: str = HOST) -> int:
 
 @frozen
 class Site:
-    """A data centre among several: its own corner of loopback, and its way to the others."""
+    """The loopback address range and the WAN relay of one data centre."""
 
     number: int
     relay: Relay
     join: str | None = None
-    """Where a server of another data centre is reached; one is enough."""
+    """The WAN address of a server in another data centre."""
 
     @property
     def name(self) -> str:
-        """As its agents know it."""
+        """The name of the data centre."""
         return f"dc{self.number}"
 
     def host(self, number: int) -> str:
-        """Return a host for one that lives there; the relay knows it by that."""
+        """Return a host address in this data centre, by which the relay identifies a process."""
         return f"127.0.{self.number}.{number}"
 
     async def publish(self, number: int) -> tuple[str, str]:
-        """Return a free address for one that lives there, and where those elsewhere reach it."""
+        """Return a free local address, and the public address that the relay forwards to it."""
         host = self.host(number)
         address = f"{host}:{free_port(host)}"
         return address, await self.relay.publish(self.name, address)
 
     async def flags(self, number: int, *, server: bool) -> list[str]:
-        """Return what an agent is told of all this."""
+        """Return the command-line flags for an agent in this data centre."""
         flags = ["--datacenter", self.name]
         if server:
             bind, advertise = await self.publish(number)

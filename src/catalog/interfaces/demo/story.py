@@ -1,8 +1,8 @@
-"""The story of one data centre: what happens in which order, how long it may take, what is checked.
+"""The scenario for one data centre: its phases, time limits and checks.
 
-What a phase waits for, it waits for within a limit.
-Where the cluster or the services do not even start, the story is over (`Failure`); what is late or
-wrong after that is a failed check, and the story goes on, so that one run shows all that is wrong.
+Every wait has a time limit. If the cluster or the services do not start, the scenario ends with
+`Failure`. Later problems are recorded as failed checks and the scenario continues, so one run shows
+all of them.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from catalog.requests import Consistency
 __all__ = ["Story"]
 
 START_SECONDS = 20.0
-"""For a leader, or for all services, to be there: Python starts slowly on a busy machine."""
+"""The time limit for startup. Python starts slowly on a busy machine."""
 RECOVER_SECONDS = 20.0
-"""For each recovery but that of a node."""
+"""The time limit for each recovery, except from a node failure."""
 NODE_SECONDS = 28.0
-"""For gossip to give a node up: where few are left to confirm a suspicion, it waits for longer."""
+"""The time limit for detecting a node failure. With few members a suspicion lasts longer."""
 WRITERS = 8
 CALLS = 20
 """Calls that the consumer must still get answered after the last kill."""
@@ -39,9 +39,9 @@ class Story:
     scene: Scene
     cluster: Cluster
     nursery: trio.Nursery
-    """Where whatever goes on beside the story runs."""
+    """The nursery for background tasks."""
     seconds: float
-    """Of undisturbed load."""
+    """The duration of the load phase without failures."""
     witness: Witness = field(init=False)
     ledger: Ledger = field(factory=Ledger)
     writers: list[Writer] = field(factory=list)
@@ -69,7 +69,7 @@ class Story:
             }
         )
 
-    # The beginning.
+    # Startup.
 
     async def _start_cluster(self) -> None:
         scene, cluster = self.scene, self.cluster
@@ -122,13 +122,15 @@ class Story:
         scene.ledgers["writers"] = ledger
         names = [f"w{number}" for number in range(WRITERS)]
         self.writers = start_writers(self.nursery, names, ledger, self.cluster.addresses)
-        scene.tell(f"{WRITERS} writers begin to write keys, for {self.seconds:g} s in peace")
+        scene.tell(
+            f"{WRITERS} writers begin to write keys, for {self.seconds:g} s without failures"
+        )
         await trio.sleep(self.seconds)
         count = len(ledger.acknowledged)
         scene.check(count > 0, f"no write was acknowledged within {self.seconds:g} s")
         scene.tell(f"{count:,} writes acknowledged")
 
-    # The blows.
+    # Failures.
 
     async def _kill_leader(self) -> None:
         scene, old = self.scene, self.old_leader
@@ -189,7 +191,7 @@ class Story:
             self.scene.tell(f"{who} left the consumer's list after {took:.2f} s", "good")
         return took
 
-    # The return, and the verdict.
+    # Restart and final checks.
 
     async def _restart(self) -> None:
         scene, old = self.scene, self.old_leader

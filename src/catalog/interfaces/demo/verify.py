@@ -1,4 +1,4 @@
-"""Reading everything back, to see whether anything was lost that had been acknowledged."""
+"""Reads all acknowledged writes back, to detect losses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from catalog.requests import Consistency
 __all__ = ["count_lost"]
 
 READERS = 32
-"""Questions under way at a time; one answers for many, since they share a round (ReadIndex)."""
+"""The number of concurrent reads. They share ReadIndex rounds."""
 ATTEMPTS_MAX = 5
 RETRY_SECONDS = 0.2
 
@@ -44,7 +44,7 @@ async def count_lost(
         nonlocal lost
         for key, value in todo:  # one iterator for all readers: each takes what is next
             found = await _get(there, key, consistency)
-            lost += found != value  # not in one with the await: `lost` would be read before it
+            lost += found != value  # separate from the await, or `lost` would be read too early
 
     async with catalog.connect(address) as client, trio.open_nursery() as nursery:
         for _ in range(READERS):

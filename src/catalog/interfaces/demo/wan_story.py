@@ -1,6 +1,6 @@
-"""The story of several data centres: what fails between them, what goes on meanwhile, what heals.
+"""The scenario for several data centres: failover, a WAN partition, and recovery.
 
-As in `story`, every wait has its limit, and what is late or wrong is a failed check.
+As in `story`, every wait has a time limit, and problems are recorded as failed checks.
 """
 
 from __future__ import annotations
@@ -26,23 +26,23 @@ from catalog.interfaces.demo.witness import Witness
 __all__ = ["WanStory", "links_between"]
 
 START_SECONDS = 40.0
-"""For everything to be there: Python starts slowly on a busy machine."""
+"""The time limit for startup. Python starts slowly on a busy machine."""
 RECOVER_SECONDS = 15.0
-"""For each recovery."""
+"""The time limit for each recovery."""
 CUT_SECONDS = 4.0
 DELAY_SECONDS = 0.04
-"""One way from each data centre to the next; they lie in a row."""
+"""The one-way delay between neighbouring data centres, which lie in a row."""
 JITTER_SECONDS = 0.004
 LOSS = 0.01
 LINKS = f"{DELAY_SECONDS * 1000:.0f} ms one way to the next data centre, {LOSS:.0%} lost"
 WRITERS = 3
-"""In each data centre."""
+"""Writers in each data centre."""
 PROVIDERS = 2
-"""In each data centre."""
+"""Providers in each data centre."""
 CONSUMER_HOST = 200
-"""In the first of them."""
+"""The consumer's host number in the first data centre."""
 CALLS = 20
-"""That the consumer must get answered from elsewhere, and again after the cut."""
+"""Calls that must succeed after the failover, and again after the partition."""
 SAMPLE = 20
 """Of the keys written during the cut, so many are read from each of the other data centres."""
 
@@ -64,13 +64,13 @@ class WanStory:
     scene: Scene
     household: Household
     nursery: trio.Nursery
-    """Where whatever goes on beside the story runs."""
+    """The nursery for background tasks."""
     count: int
-    """Of data centres."""
+    """The number of data centres."""
     size: int
-    """How many servers each of them has."""
+    """The number of servers in each data centre."""
     seconds: float
-    """Of undisturbed load."""
+    """The duration of the load phase without failures."""
     relay: Relay = field(init=False)
     places: list[Datacenter] = field(factory=list)
     """All data centres; the consumer is in the first."""
@@ -96,7 +96,7 @@ class WanStory:
             }
         )
 
-    # The beginning.
+    # Startup.
 
     async def _start(self) -> None:
         scene = self.scene
@@ -151,11 +151,13 @@ class WanStory:
             place.writers = start_writers(
                 self.nursery, names, place.ledger, place.cluster.addresses
             )
-        scene.tell(f"{WRITERS} writers in each data centre, for {self.seconds:g} s in peace")
+        scene.tell(
+            f"{WRITERS} writers in each data centre, for {self.seconds:g} s without failures"
+        )
         await trio.sleep(self.seconds)
         scene.tell(f"{scene.acknowledged:,} writes acknowledged")
 
-    # What fails, and how it heals.
+    # Failures.
 
     async def _kill_providers(self) -> None:
         scene, witness = self.scene, self.witness
@@ -173,7 +175,7 @@ class WanStory:
         if took is not None:
             scene.summary.wan_failover_s = took
             scene.tell(f"{', '.join(nearest.providers)} answered after {took:.2f} s", "good")
-        await self._call_on("from afar")
+        await self._call_on("by another data centre")
 
     async def _call_on(self, when: str) -> None:
         await self.scene.within(
@@ -214,7 +216,7 @@ class WanStory:
         scene.summary.wan_cut_local_writes_ok = worked
 
     async def _ask_in_vain(self) -> None:
-        """Ask the next data centre for as long as the cut lasts: it must be out of reach."""
+        """Check that the next data centre stays unreachable during the partition."""
         here, there, *_ = self.places
         with trio.move_on_after(CUT_SECONDS):
             async with catalog.connect(here.address) as client:

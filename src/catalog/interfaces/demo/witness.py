@@ -1,4 +1,4 @@
-"""What the consumer says, read from its output: the list it sees, and how its calls went."""
+"""Parses the consumer's output: its provider lists and its call counters."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Witness"]
 
 @define(eq=False)
 class Witness:
-    """The consumer's account, kept up to date by `listen`."""
+    """The consumer's reported state, kept up to date by `listen`."""
 
     report: ConsumerReport
     lists: list[tuple[int, frozenset[str]]] = field(factory=list)
@@ -60,12 +60,12 @@ class Witness:
             await self._news.wait()
 
     def check(self, scene: Scene, *, sees: frozenset[str], blameless: frozenset[str]) -> None:
-        """Judge how the consumer fared.
+        """Check the consumer's provider list and errors.
 
         Args:
-            scene: where what is wrong is noted.
-            sees: the providers that must be on its list now, and no others.
-            blameless: those that lived all the time, so that no call to them may have failed.
+            scene: records the failed checks.
+            sees: exactly the providers that must be on its list now.
+            blameless: providers that were never killed, so no call to them may have failed.
 
         """
         report, summary = self.report, scene.summary

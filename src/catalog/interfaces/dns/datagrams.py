@@ -32,7 +32,7 @@ LINK_LOCAL: Final = b"\xfe\x80"
 
 @frozen
 class Query:
-    """A datagram, and the way back."""
+    """A received datagram, and the addresses for its response."""
 
     data: bytes
     sender: Any

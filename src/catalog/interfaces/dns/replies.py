@@ -40,7 +40,7 @@ UDP_BYTES_MAX: Final = 4096
 TCP_BYTES_MAX: Final = 65535
 HEADER: Final = struct.Struct("!HHHHHH")
 RECORDS_MAX: Final = 4
-"""Records in a query beside its question: one for EDNS, one for a signature."""
+"""Records in a query in addition to its question: one for EDNS, one for a signature."""
 KEPT_FLAGS: Final = dns.flags.RD | dns.flags.CD
 OPT: Final = 41
 

@@ -1,4 +1,4 @@
-"""One HTTP request as its handler sees it, and what becomes of the handler's errors.
+"""The request object for handlers, and the conversion of their errors to responses.
 
 A handler takes a `Call` and returns a response. Every exception that it raises becomes a status and
 a sentence here. A blocking query ends as soon as its client disconnects.
@@ -41,10 +41,10 @@ class Site:
 
     catalog: Catalog
     name: str
-    """Of the agent, and of its node."""
+    """The name of the agent and of its node."""
     datacenter: str
     default_policy: str = "allow"
-    """See `AccessConfig.default_policy`; clients are told with every response."""
+    """See `AccessConfig.default_policy`; every response has it as a header."""
     random: Random = field(factory=Random)
 
 

@@ -37,7 +37,7 @@ class Options:
     index: int = 0
     """Respond when the result's index is higher than this; 0: at once."""
     wait: float = WAIT_SECONDS_DEFAULT
-    """But after this many seconds at the latest."""
+    """The timeout of a blocking query, in seconds."""
     consistent: bool = False
     stale: bool = False
     max_stale: float | None = None

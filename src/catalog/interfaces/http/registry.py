@@ -97,7 +97,8 @@ def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:
 def near_of(call: Call) -> str:
     """Return the node to sort by distance from; an empty text: do not sort.
 
-    `_agent` means the agent that received the request. Other data centres do not know its place.
+    `_agent` means the agent that received the request. Other data centres do not know its
+    coordinate.
     """
     near = call.options.near or ""
     if near != "_agent":

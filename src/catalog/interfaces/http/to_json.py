@@ -1,7 +1,7 @@
 """The registry's values as Consul's JSON objects.
 
 Each type has one function, and all endpoints use it: a service looks the same wherever it is read.
-Beside it stands the description of its fields for `?filter=`.
+Next to it is the description of its fields for `?filter=`.
 
 Consul knows settings that the registry does not (`Proxy`, `Locality`, `Ports`, a check's
 `Definition`). They are stored as extensions of the values, and returned as they were sent.
