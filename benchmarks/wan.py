@@ -25,7 +25,7 @@ from benchmarks.show import Progress, finish, parser_for
 from catalog.config.agent import parse_address
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
-from catalog.interfaces.demo.processes import Household
+from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.requests import ExecuteQuery
@@ -43,20 +43,20 @@ FAILOVER_SECONDS = 1.0
 @asynccontextmanager
 async def open_datacenters(delay: float) -> AsyncIterator[tuple[Relay, Datacenter, Datacenter]]:
     """Start two data centres that know each other; on exit they are killed and cleared away."""
-    household = Household.open(None)
+    supervisor = Supervisor.open(None)
     try:
         async with trio.open_nursery() as nursery:
             links = {ends: Link(delay) for ends in (("dc1", "dc2"), ("dc2", "dc1"))}
             relay = Relay(nursery, links)
             with trio.fail_after(START_SECONDS):
-                here, there = await start_datacenters(household, Scene(), relay, count=2, size=3)
-                nursery.start_soon(household.watch)
+                here, there = await start_datacenters(supervisor, Scene(), relay, count=2, size=3)
+                nursery.start_soon(supervisor.watch)
                 for place in (here, there):
                     await place.wait_joined(2)
             yield relay, here, there
             nursery.cancel_scope.cancel()
     finally:
-        household.close()
+        supervisor.close()
 
 
 async def forwarding(here: Datacenter, there: Datacenter, runs: int) -> Rows:

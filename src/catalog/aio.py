@@ -19,7 +19,7 @@ from catalog import agent
 from catalog import open as opening
 from catalog.client import api, locks
 from catalog.client import remote as client
-from catalog.client.held import KeptKey, KeptSession, ended
+from catalog.client.held import HeldFacade, SessionFacade, ended
 from catalog.client.subscriptions import Following
 from catalog.requests import Request
 from quorumkit.bridge.callers import Facade, immediate, no_facade
@@ -46,13 +46,13 @@ V = TypeVar("V")
 C = TypeVar("C")
 
 
-class Held(KeptKey[AsyncioCallers]):
+class Held(HeldFacade[AsyncioCallers]):
     """A key that is held; see `catalog.Held`."""
 
     write = awaited(locks.Held.write)
 
 
-class LiveSession(KeptSession[AsyncioCallers]):
+class LiveSession(SessionFacade[AsyncioCallers]):
     """A session that is renewed; see `catalog.LiveSession`."""
 
     lock = context(locks.LiveSession.lock, Held)

@@ -23,7 +23,7 @@ from catalog import agent
 from catalog import open as opening
 from catalog.client import api, locks
 from catalog.client import remote as client
-from catalog.client.held import KeptKey, KeptSession, ended
+from catalog.client.held import HeldFacade, SessionFacade, ended
 from catalog.client.subscriptions import Following
 from catalog.requests import Request
 from quorumkit.bridge.callers import Facade, immediate, no_facade
@@ -54,13 +54,13 @@ V = TypeVar("V")
 C = TypeVar("C")
 
 
-class Held(KeptKey[ThreadCallers]):
+class Held(HeldFacade[ThreadCallers]):
     """A key that is held; see `catalog.Held`."""
 
     write = blocking(locks.Held.write)
 
 
-class LiveSession(KeptSession[ThreadCallers]):
+class LiveSession(SessionFacade[ThreadCallers]):
     """A session that is renewed; see `catalog.LiveSession`."""
 
     lock = context(locks.LiveSession.lock, Held)

@@ -135,7 +135,7 @@ def _rules(word: str, value: Any, text: str) -> Iterator[Rule]:
     resource = word.removesuffix("_prefix")
     if resource not in NAMED:
         known = ", ".join([*NAMED, *(f"{one}_prefix" for one in NAMED), *UNNAMED])
-        raise RulesError(f"{_place(text, word)}: {word!r} is no resource; there are: {known}")
+        raise RulesError(f"{_place(text, word)}: {word!r} is not a resource; there are: {known}")
     for block in value if isinstance(value, list) else [value]:
         if not isinstance(block, dict):
             raise RulesError(f'{_place(text, word)}: write {word} "NAME" {{ policy = "read" }}')
@@ -165,7 +165,9 @@ def _access(value: Any, word: str, place: str) -> Access:
         if one is not Access.LIST or (word.startswith("key") and word != "keyring")
     ]
     if value not in levels:
-        raise RulesError(f"{place}: {value!r} is no access to {word!r}: {', '.join(levels)}")
+        raise RulesError(
+            f"{place}: {value!r} is not a valid access to {word!r}: {', '.join(levels)}"
+        )
     return Access(value)
 
 

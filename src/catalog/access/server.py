@@ -114,7 +114,7 @@ class AccessServer:
         for one in request.questions:
             if one.resource not in (*NAMED, *UNNAMED):
                 known = ", ".join(sorted((*NAMED, *UNNAMED)))
-                raise ValueError(f"{one.resource!r} is no resource; there are: {known}")
+                raise ValueError(f"{one.resource!r} is not a resource; there are: {known}")
         resolved = await self.resolve(ResolveToken(request.accessor, acl_token=request.acl_token))
         permissions = permissions_of(resolved, Access(DEFAULTS[self._config.default_policy]))
         decisions = [

@@ -13,7 +13,9 @@ import trio
 
 
 @asynccontextmanager
-async def beside(nursery: trio.Nursery, task: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+async def background_task(
+    nursery: trio.Nursery, task: Callable[[], Awaitable[None]]
+) -> AsyncIterator[None]:
     """Run a task until the block ends; it is then cancelled."""
     scope = trio.CancelScope()
 

@@ -23,8 +23,8 @@ from uuid import uuid4
 
 import trio
 
-from catalog.client.background import beside
-from catalog.client.locks import Held, LiveSession, Surroundings, draft, open_session
+from catalog.client.background import background_task
+from catalog.client.locks import ClientContext, Held, LiveSession, draft, open_session
 from catalog.client.multiplexer import Multiplexer, Transport
 from catalog.client.subscriptions import KeySubscription, Subscribing, Subscription
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
@@ -124,7 +124,7 @@ class Blocks(ABC):
             await self._deregister(service.id, owner)  # the agent may have it, and would keep it
             raise
         try:
-            async with beside(self._nursery, partial(self._register_again, request)):
+            async with background_task(self._nursery, partial(self._register_again, request)):
                 yield index
         finally:
             await self._deregister(service.id, owner)
@@ -179,7 +179,7 @@ class Blocks(ABC):
         wanted = draft(
             name, ttl, lock_delay=lock_delay, behaviour=behaviour, service_checks=service_checks
         )
-        return open_session(Surroundings(self.ask, self._nursery, self._random), wanted)
+        return open_session(ClientContext(self.ask, self._nursery, self._random), wanted)
 
     @asynccontextmanager
     async def lock(

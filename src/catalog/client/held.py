@@ -13,7 +13,7 @@ from quorumkit.bridge.portal import Ended
 L = TypeVar("L", bound=Lease)
 
 
-class Kept(Facade[C, L]):
+class LeaseFacade(Facade[C, L]):
     """A lock or session that the servers can revoke before its `with` block ends."""
 
     @property
@@ -27,7 +27,7 @@ class Kept(Facade[C, L]):
             raise SessionLost(self.inner.lost)
 
 
-class KeptKey(Kept[C, Held]):
+class HeldFacade(LeaseFacade[C, Held]):
     """A held key; see `Held`."""
 
     @property
@@ -41,7 +41,7 @@ class KeptKey(Kept[C, Held]):
         return self.inner.token
 
 
-class KeptSession(Kept[C, LiveSession]):
+class SessionFacade(LeaseFacade[C, LiveSession]):
     """A session that is renewed; see `LiveSession`."""
 
     @property

@@ -33,7 +33,7 @@ from uuid import uuid4
 import trio
 from attrs import evolve, frozen
 
-from catalog.client.background import beside
+from catalog.client.background import background_task
 from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
 from catalog.requests import Ask, Consistency, Get, Info, Items, Read, RenewSession, Write
 from catalog.values.commands import (
@@ -71,7 +71,7 @@ TEMPORARY: Final = (Refusal.UNKNOWN_NODE, Refusal.UNKNOWN_CHECK, Refusal.CHECK_C
 
 
 @frozen
-class Surroundings:
+class ClientContext:
     """The parts of a client that sessions and locks use."""
 
     ask: Ask
@@ -87,8 +87,8 @@ class Surroundings:
 class Lease:
     """A session or lock that the servers can revoke before its `with` block ends."""
 
-    def __init__(self, surroundings: Surroundings) -> None:
-        self._surroundings = surroundings
+    def __init__(self, client_context: ClientContext) -> None:
+        self._client_context = client_context
         self._scope = trio.CancelScope()
         self._lost = ""
         self._ended = False
@@ -119,8 +119,8 @@ class Lease:
 class LiveSession(Lease):
     """A session that is renewed as long as its block runs; made by `Catalog.session`."""
 
-    def __init__(self, surroundings: Surroundings, session: Session, *, ttl: float) -> None:
-        super().__init__(surroundings)
+    def __init__(self, client_context: ClientContext, session: Session, *, ttl: float) -> None:
+        super().__init__(client_context)
         self.session = session
         self._ttl = ttl
         self._alive_until = 0.0
@@ -138,7 +138,7 @@ class LiveSession(Lease):
     @asynccontextmanager
     async def lock(self, key: str, value: bytes = b"") -> AsyncIterator[Held]:
         """Hold a key during the block; wait until it is free. See `Catalog.lock`."""
-        held = Held(self._surroundings, self, value)
+        held = Held(self._client_context, self, value)
         async with held._holding([key], Get(key)):  # noqa: SLF001 - both classes belong together
             yield held
 
@@ -148,7 +148,7 @@ class LiveSession(Lease):
         if not 0 < limit <= SLOTS_MAX:
             raise ValueError(f"a semaphore has 1 to {SLOTS_MAX} slots, not {limit}")
         keys = [f"{prefix}/{number}" for number in range(limit)]
-        held = Held(self._surroundings, self, value)
+        held = Held(self._client_context, self, value)
         async with held._holding(keys, Items(f"{prefix}/")):  # noqa: SLF001 - as above
             yield held
 
@@ -170,7 +170,7 @@ class LiveSession(Lease):
         with trio.CancelScope() as scope:
             self._waiting.add(scope)
             try:
-                await self._surroundings.ask(query)
+                await self._client_context.ask(query)
             finally:
                 self._waiting.remove(scope)
 
@@ -181,13 +181,13 @@ class LiveSession(Lease):
             Refused: the node or one of the session's checks is unknown or critical.
 
         """
-        pause = self._surroundings.pauses()
+        pause = self._client_context.pauses()
         give_up = trio.current_time() + SETTLE_SECONDS
         repeated = False
         while True:
             self._alive_until = trio.current_time() + self._ttl
             try:
-                applied = await self._surroundings.ask(Write(CreateSession(self.session)))
+                applied = await self._client_context.ask(Write(CreateSession(self.session)))
             except Indeterminate:
                 if repeated:
                     raise
@@ -205,7 +205,7 @@ class LiveSession(Lease):
             while (now := trio.current_time()) < self._alive_until:
                 try:
                     with trio.move_on_at(self._alive_until):
-                        found = await self._surroundings.ask(RenewSession(self.id))
+                        found = await self._client_context.ask(RenewSession(self.id))
                         if found is None:
                             self.lose(f"session {self.id} has ended at the servers")
                             return
@@ -224,26 +224,28 @@ class LiveSession(Lease):
         """End the session at the servers; after an error it ends with its TTL."""
         with trio.move_on_after(RELEASE_SECONDS, shield=True):
             try:
-                await self._surroundings.ask(Write(DestroySession(self.id)))
+                await self._client_context.ask(Write(DestroySession(self.id)))
             except CatalogError as error:
                 log.info("session %s ends with its TTL: %s", self.id, error)
 
 
 @asynccontextmanager
-async def open_session(surroundings: Surroundings, wanted: Session) -> AsyncIterator[LiveSession]:
+async def open_session(
+    client_context: ClientContext, wanted: Session
+) -> AsyncIterator[LiveSession]:
     """Keep a session alive during the block.
 
     Args:
-        surroundings: see `Surroundings`.
+        client_context: see `ClientContext`.
         wanted: the session; its node is replaced by that of the agent, see `draft`.
 
     """
     assert wanted.ttl is not None, "without a TTL it would outlive its owner"
-    info = await surroundings.ask(Info())
-    live = LiveSession(surroundings, evolve(wanted, node=info.name), ttl=wanted.ttl)
+    info = await client_context.ask(Info())
+    live = LiveSession(client_context, evolve(wanted, node=info.name), ttl=wanted.ttl)
     try:
         await live.create()
-        async with beside(surroundings.nursery, live.keep):
+        async with background_task(client_context.nursery, live.keep):
             with live._revocable():  # noqa: SLF001 - this function is part of the class
                 yield live
     finally:
@@ -254,8 +256,8 @@ async def open_session(surroundings: Surroundings, wanted: Session) -> AsyncIter
 class Held(Lease):
     """A key that a session of this program holds."""
 
-    def __init__(self, surroundings: Surroundings, session: LiveSession, value: bytes) -> None:
-        super().__init__(surroundings)
+    def __init__(self, client_context: ClientContext, session: LiveSession, value: bytes) -> None:
+        super().__init__(client_context)
         self.key = ""
         """Empty until a key is reserved."""
         self.session = session
@@ -283,7 +285,7 @@ class Held(Lease):
 
         """
         steps = (ExpectHolder(self.key, self.session.id), PutKey(self.key, value))
-        applied = await self._surroundings.ask(Write(Transaction(steps)))
+        applied = await self._client_context.ask(Write(Transaction(steps)))
         if not applied.ok:
             self.lose(f"key {self.key!r} is not held any more: {applied.detail}")
             raise SessionLost(self.lost)
@@ -295,7 +297,7 @@ class Held(Lease):
         """Hold one of these keys during the block; `query` reads all of them."""
         try:
             await self._acquire_any(keys, query)
-            async with beside(self._surroundings.nursery, self._watch):
+            async with background_task(self._client_context.nursery, self._watch):
                 with self._revocable():
                     yield
         finally:
@@ -304,14 +306,14 @@ class Held(Lease):
 
     async def _acquire_any(self, keys: Sequence[str], query: Read[Any]) -> None:
         """Wait until this task holds one of the keys."""
-        pause = self._surroundings.pauses()
+        pause = self._client_context.pauses()
         while True:
             try:
-                reply = await self._surroundings.ask(query)
+                reply = await self._client_context.ask(query)
                 found = reply.value if isinstance(reply.value, tuple) else (reply.value,)
                 entries = {entry.key: entry for entry in found if entry is not None}
                 delayed = False
-                for key in self._surroundings.random.sample(keys, len(keys)):
+                for key in self._client_context.random.sample(keys, len(keys)):
                     if self.session.reserve(key, entries.get(key)):
                         self.key = key
                         refusal = await self._acquire(key)
@@ -335,11 +337,11 @@ class Held(Lease):
         After an error the outcome is unknown. Acquiring a key again has no further effect, so the
         request is repeated until there is an answer.
         """
-        pause = self._surroundings.pauses()
+        pause = self._client_context.pauses()
         while True:
             try:
                 command = Acquire(key, self.value, self.session.id)
-                applied: Applied = await self._surroundings.ask(Write(command))
+                applied: Applied = await self._client_context.ask(Write(command))
             except (Unavailable, Indeterminate) as error:
                 log.info("acquiring key %s again: %s", key, error)
                 await trio.sleep(next(pause))
@@ -363,7 +365,7 @@ class Held(Lease):
                 self.key, after=self._index, wait=WAIT_SECONDS, consistency=Consistency.STALE
             )
             try:
-                reply = await self._surroundings.ask(query)
+                reply = await self._client_context.ask(query)
             except CatalogError:
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue
@@ -379,15 +381,15 @@ class Held(Lease):
             await self._release_until_answered()
             return
         with suppress(RuntimeError):  # the client is closing, and ends the session
-            self._surroundings.nursery.start_soon(self._release_until_answered)
+            self._client_context.nursery.start_soon(self._release_until_answered)
 
     async def _release_until_answered(self) -> None:
         """Release the key while its session lives, and only then let other tasks have it."""
-        pause = self._surroundings.pauses()
+        pause = self._client_context.pauses()
         command = Release(self.key, self.value, self.session.id)
         while not self.lost and not self.session._ended:  # noqa: SLF001 - a class of this module
             try:
-                await self._surroundings.ask(Write(command))
+                await self._client_context.ask(Write(command))
                 break
             except CatalogError as error:
                 log.info("releasing key %s again: %s", self.key, error)

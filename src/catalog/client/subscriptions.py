@@ -22,7 +22,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import trio
 
-from catalog.client.background import beside
+from catalog.client.background import background_task
 from catalog.client.cache import Cache, KeyCache
 from catalog.client.multiplexer import Transport
 from catalog.errors import CatalogError, OutOfStep
@@ -289,7 +289,7 @@ class Subscribing(AbstractAsyncContextManager[F]):
 
     def __init__(self, one: F, nursery: trio.Nursery) -> None:
         self._one = one
-        self._block = beside(nursery, one.run)
+        self._block = background_task(nursery, one.run)
 
     def __aiter__(self) -> F:
         return self._one.alone()

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias
 import trio
 from attrs import define, evolve
 
-from catalog.client.background import beside
+from catalog.client.background import background_task
 from catalog.client.multiplexer import Direct, Multiplexer, Transport
 from catalog.client.subscriptions import Subscription
 from catalog.errors import PermissionDenied, Unavailable
@@ -119,7 +119,7 @@ class LookupCache:
     async def _follow(self, key: Key, copy: Copy) -> None:
         """Keep a copy current until it is idle; without a server it is worth keeping."""
         with copy.scope:
-            async with beside(self._nursery, copy.subscription.run):
+            async with background_task(self._nursery, copy.subscription.run):
                 idle = 0.0
                 while idle < IDLE_SECONDS or not copy.subscription.connected:
                     await trio.sleep(max(IDLE_SECONDS - idle, RETRY_SECONDS))

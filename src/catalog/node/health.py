@@ -1,4 +1,4 @@
-"""How the results of a check become its status. These rules are Consul's.
+"""Derives a check's status from its results, by Consul's rules.
 
 * Thresholds: a check becomes passing after a number of successes in a row, and critical after a
   number of failures in a row. A warning counts as a success, because the service answers.
@@ -25,7 +25,7 @@ class CheckRun:
 
     check: Check
     state: CheckState
-    """What the catalog should have."""
+    """The state that the catalog should have."""
     _reported: float
     """Time of the last report to a TTL check; at first the time of its registration."""
     _successes: int = field(default=0, init=False)
@@ -54,9 +54,9 @@ class CheckRun:
         self._set(status, output, now=now)
 
     def observe(self, status: Status, output: str, *, now: float) -> bool:
-        """Take a result; return whether others should learn of it now.
+        """Record a result; return True if it should be written to the catalog now.
 
-        They should if the status changed, or if it is the first result of a check that is not
+        That is the case if the status changed, or if it is the first result of a check that is not
         healthy: its output says why.
         """
         self._reported = now

@@ -1,4 +1,4 @@
-"""The keys of gossip, changed at all agents by one request."""
+"""Changes the gossip encryption keys of all agents with one request."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from catalog.requests.agent import ChangeKeys, KeyAction, KeysReport
 
 
 async def change_keys(gossip: rumor.Agent, request: ChangeKeys) -> KeysReport:
-    """Do what a request asks for.
+    """Perform a keyring operation on all agents.
 
     Raises:
-        ValueError: there are no keys, or this is none; nothing was changed.
-        Unavailable: not all agents obeyed; the cluster goes on, and the request may be repeated.
+        ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
+        Unavailable: some agents did not make the change; the request can be repeated.
 
     """
     try:

@@ -3,7 +3,7 @@
 This record is authoritative: `catalog.node.anti_entropy` makes the catalog agree with it.
 
 A check belongs to a service or to the node. It is part of its service's definition, or it was
-registered separately. Maintenance mode is a critical check that nobody runs.
+registered separately. Maintenance mode is a critical check without a probe.
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ class LocalState:
         self.changed: dict[str, None] = {}
         """Keys of the registrations that changed; the reader removes them."""
         self.redefined: dict[str, None] = {}
-        """IDs of checks that came, went or were redefined; the reader removes them. TTL checks are
-        left out, because the agent does not run them."""
+        """IDs of checks that were added, removed or redefined; the reader removes them. TTL
+        checks are left out, because the agent does not run them."""
         self.reported = False
         """True if a check had a result; the reader resets it."""
         self._owners: dict[str, str] = {GOSSIP_CHECK: NODE}
@@ -275,7 +275,7 @@ class LocalState:
 
     @property
     def deadline(self) -> float:
-        """When to call `expire` next, in seconds; `inf` if never as things stand."""
+        """When to call `expire` next, in seconds; `inf` if no deadline is set."""
         return self._deadlines.next
 
     def expire(self, *, now: float) -> tuple[list[str], list[str]]:

@@ -74,7 +74,7 @@ class KnownAgents:
                 metadata = AgentMetadata.from_meta(member.meta)
             except ProtocolError as error:
                 if self._strange.get(name) != member.incarnation:
-                    log.warning("member %r is left out: %s", name, error)
+                    log.warning("ignoring member %r: %s", name, error)
                 strange[name] = member.incarnation
                 continue
             known[name] = KnownAgent(name, member.address, MEMBER_HEALTH[member.health], metadata)

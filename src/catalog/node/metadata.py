@@ -86,7 +86,9 @@ class AgentMetadata:
                 node_id=meta.get("id", ""),
             )
         except (KeyError, ValueError) as error:
-            raise ProtocolError(f"gossip metadata that is no agent's: {error!r:.200}") from error
+            raise ProtocolError(
+                f"its metadata is not from a catalog agent: {error!r:.200}"
+            ) from error
 
 
 @frozen

@@ -42,7 +42,7 @@ TOO_MANY_REQUESTS: Final = 429
 """The one status that is a warning, as in Consul: the service runs, but is overloaded."""
 REDIRECTS_MAX: Final = 10
 SILENCE_SECONDS: Final = 1.0
-"""How long to wait for an answer to a datagram. None is not an error."""
+"""How long to wait for an answer to a datagram. A missing answer is not an error."""
 SERVING: Final = 1
 """The status `SERVING` of gRPC's health protocol."""
 

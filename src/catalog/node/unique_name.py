@@ -63,7 +63,7 @@ class UniqueName:
         try:
             info = await self.connections.call(address, Info(), patience=ANSWER_SECONDS)
         except CatalogError as error:
-            # An agent whose certificate is not a server's, or of another cluster: but it runs.
+            # A refused handshake (wrong certificate or cluster) still proves that an agent runs.
             return isinstance(error.__cause__, ProtocolError)
         if info.name != self.gossip.name or info.instance == self.instance:
             return False

@@ -1,4 +1,4 @@
-"""The user events of an agent: it sends them by gossip, and keeps those that it was to receive."""
+"""Sends user events by gossip, and stores those that are addressed to this agent."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ class ResolveToken(Request[ResolvedToken]):
 
 @frozen
 class Question:
-    """An access that a token may have or not."""
+    """A permission to check for a token."""
 
     resource: str = field(validator=check_name)
     access: Access = field(validator=instance_of(Access))
@@ -136,17 +136,18 @@ class AgentToken(enum.Enum):
     """The purposes for which an agent has tokens of its own."""
 
     DEFAULT = "default"
-    """For users of the agent's HTTP and DNS interfaces who present none."""
+    """For users of the agent's HTTP and DNS interfaces who present no token."""
     AGENT = "agent"
     """For the agent's own work: its node, its coordinate. If there is none, the default one."""
     DNS = "dns"
-    """For DNS; before the default one."""
+    """The token for DNS queries. It takes precedence over the default token."""
     RECOVERY = "agent_recovery"
     """Known to this agent only: it may change this agent, also while no server responds."""
     REPLICATION = "replication"
     """Stored for Consul's clients, and not used."""
     SERVICES = "config_file_service_registration"
-    """For the services in the agent's configuration file; before the default one."""
+    """The token for the services in the configuration file. It takes precedence over the default
+    token."""
 
 
 @request(Answerer.AGENT, needs=on_agent(WRITE))

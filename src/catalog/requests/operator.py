@@ -136,7 +136,8 @@ class HealthReport:
     healthy: bool
     """True if all servers in the Raft configuration are healthy."""
     failure_tolerance: int
-    """The number of healthy voters that can fail before the majority is lost; below 0: it is."""
+    """The number of healthy voters that can fail before the majority is lost; negative if it is
+    already lost."""
     tolerance_expected: int
     """The failure tolerance once all servers are healthy voters, and at least as many as founded
     the cluster."""

@@ -77,9 +77,9 @@ class FireEvent(Request[Event]):
     name: str = field(validator=check_name)
     payload: bytes = b""
     node: str = field(default="", validator=_check_pattern)
-    """A regular expression; only agents keep the event whose node name contains a match."""
+    """A regular expression. An agent keeps the event only if its node name matches."""
     service: str = field(default="", validator=_check_pattern)
-    """A regular expression; only agents keep the event that have a service with a matching name."""
+    """A regular expression. An agent keeps the event only if one of its service names matches."""
     tag: str = field(default="", validator=_check_pattern)
     """A regular expression for a tag that such a service must have."""
 

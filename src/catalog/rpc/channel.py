@@ -35,8 +35,8 @@ FAULTS = (
 def keep_alive(stream: trio.SocketStream) -> None:
     """Make the kernel notice within about 30 seconds that a peer has vanished.
 
-    The last option (milliseconds) is for a peer to which something is on its way: that may be long,
-    and keeps the others from asking.
+    The last option, in milliseconds, covers connections with unacknowledged data, on which the
+    kernel sends no keepalive probes.
     """
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
@@ -50,7 +50,7 @@ def keep_alive(stream: trio.SocketStream) -> None:
 
 
 class Channel:
-    """Sends and receives frames on a stream; `write` must run as a task beside the receiver."""
+    """Sends and receives frames on a stream; `write` must run in a separate task."""
 
     def __init__(self, stream: trio.abc.Stream, *, frame_bytes_max: int) -> None:
         self._stream = stream

@@ -72,8 +72,8 @@ class Connections(ABC):
         """Send a request; return the result as it came, so that it can be passed on undecoded.
 
         Args:
-            address: the agent's.
-            request: what it is to answer.
+            address: the address of the agent.
+            request: the request to send.
             direct: the agent must answer by itself, or raise `NotLeading`.
             patience: seconds to wait for the answer.
 
@@ -134,7 +134,7 @@ class Connection:
 
     @property
     def silence(self) -> float:
-        """Seconds for which the agent has owed an answer and sent nothing."""
+        """Seconds without any data from the agent while a request is pending."""
         if not self._pending:
             return 0.0
         return trio.current_time() - max(self._channel.heard, self._began)
@@ -199,7 +199,7 @@ class Connection:
                 await self._channel.close()
 
     async def _ping(self) -> None:
-        """Find out whether an agent that owes an answer still runs; raise an error if not."""
+        """Ping an agent while a request is pending; raise an error if it does not answer."""
         while True:
             await trio.sleep(PING_SECONDS)
             if self.silence >= 4 * PING_SECONDS:

@@ -59,7 +59,7 @@ class Hold:
 
 
 class ServerRoute:
-    """The route of a server: it answers by itself, and forwards to the leader what is for it."""
+    """The route of a server, which answers requests itself or forwards them to the leader."""
 
     def __init__(
         self,
@@ -197,7 +197,7 @@ class Forwarder:
     ) -> Any:
         """See `Route.ask`; `hold` replaces the usual time, 0 means: try each agent once."""
         if direct:
-            raise NotLeading("this agent is no server")
+            raise NotLeading("this agent is not a server")
         held = Hold(self._hold if hold is None else hold, self._random)
         patience = self._hold + request.patience + PATIENCE_SECONDS
         if request.datacenter:

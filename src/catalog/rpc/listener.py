@@ -31,7 +31,7 @@ HOLD_SECONDS_MAX = 10.0
 """A connection for a protocol that is not ready yet is closed after this time. Callers give up
 earlier, with the message that there is no answer."""
 POLL_SECONDS = 0.01
-"""Pause between two looks at a connection that has sent only one to three bytes."""
+"""The interval for peeking again at a connection that has sent only one to three bytes."""
 FULL_SECONDS = 0.1
 """Pause after the process has run out of file descriptors."""
 PORT_ATTEMPTS_MAX = 32
@@ -135,7 +135,7 @@ async def _peek(stream: trio.SocketStream) -> bytes:
         data = await stream.socket.recv(MAGIC_BYTES, socket.MSG_PEEK)
         if len(data) == MAGIC_BYTES or not data:
             return data
-        await trio.sleep(POLL_SECONDS)  # a reader that only looks is woken by what it has seen
+        await trio.sleep(POLL_SECONDS)  # peeked bytes keep the socket readable, so poll
 
 
 @asynccontextmanager

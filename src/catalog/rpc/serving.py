@@ -177,7 +177,7 @@ class Serving:
             return raw
         if not by_tls:
             channel = Channel(raw, frame_bytes_max=HELLO_BYTES_MAX)
-            await channel.receive()  # what is unread at the end would keep the answer from arriving
+            await channel.receive()  # closing with unread data would reset the connection
             channel.put(Failure(0, "bad-request", "the agent requires TLS: give certificates"))
             await channel.flush()
             raise ProtocolError("the caller does not use TLS, this agent does: set it up there")

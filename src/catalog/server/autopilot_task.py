@@ -75,7 +75,9 @@ class Autopilot:
 
     async def run(self) -> None:
         """Apply the rules until cancelled."""
-        await repeat_while_leading(self._server, self._steer, wait_change=self._agents.wait_change)
+        await repeat_while_leading(
+            self._server, self._converge, wait_change=self._agents.wait_change
+        )
 
     # Requests.
 
@@ -127,27 +129,29 @@ class Autopilot:
     async def transfer(self, request: TransferLeadership) -> str:
         """Transfer leadership to another voter; return its name."""
         self._check_leader()
-        heir = self.heir() if request.to is None else request.to
-        if heir is None:
+        successor = self.successor() if request.to is None else request.to
+        if successor is None:
             raise Unavailable("no other voter is alive that could lead; leadership stays")
-        if heir not in self._members.voters:
-            raise ValueError(f"{heir!r} is no voter; there are: {', '.join(self._members.voters)}")
+        if successor not in self._members.voters:
+            raise ValueError(
+                f"{successor!r} is not a voter; there are: {', '.join(self._members.voters)}"
+            )
         try:
             with trio.fail_after(TRANSFER_SECONDS_MAX):
-                await self._server.transfer_leadership(heir)
+                await self._server.transfer_leadership(successor)
         except (quorum.ChangeRefused, trio.TooSlowError) as error:
-            raise Unavailable(f"leadership was not handed to {heir}: {error}") from error
-        return heir
+            raise Unavailable(f"leadership was not handed to {successor}: {error}") from error
+        return successor
 
     async def hand_over(self) -> None:
         """Transfer leadership if this server leads and another voter can take over."""
-        if self._server.is_leader and self.heir():
+        if self._server.is_leader and self.successor():
             try:
                 await self.transfer(TransferLeadership())
             except (quorum.QuorumError, CatalogError) as error:
                 log.info("%s could not transfer leadership: %s", self._server.id, error)
 
-    def heir(self) -> str | None:
+    def successor(self) -> str | None:
         """Return the living voter with the longest log, which should lead next."""
         statistics = self._server.statistics()
         voters = statistics.members.voters
@@ -246,7 +250,7 @@ class Autopilot:
 
     # Measuring and deciding.
 
-    async def _steer(self) -> float:
+    async def _converge(self) -> float:
         """Make one change after the other until no more is needed; return when to look again."""
         while self._server.is_leader:
             self._note()

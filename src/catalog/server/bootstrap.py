@@ -1,11 +1,11 @@
-"""Bootstrap: servers found a cluster together, and later ones join it.
+"""The initial servers bootstrap a cluster together, and later servers join it.
 
 Raft starts with a configuration that all of its servers share. The paper does not say where it
 comes from, and a mistake there is the worst of all: two sets of voters that each have a majority,
 and both acknowledge writes.
 
-So a server that is to found a cluster of N servers takes three steps. It saves each one before it
-publishes it by gossip:
+So a server that is to bootstrap a cluster of N servers takes three steps. It saves each one before
+it publishes it by gossip:
 
 1. It waits until gossip shows exactly N servers of its data centre that expect N servers. Then it
    *locks* this set of names and nonces, and never locks another one.
@@ -217,8 +217,8 @@ def _lock(
     strange = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
     if not expect:
         return founding, Pending(
-            f"{me} waits for a cluster to join: it is not to found one (bootstrap_expect is 0), "
-            f"and no server is here that has"
+            f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
+            "belongs to a cluster"
         )
     if strange:
         return founding, Pending(

@@ -1,4 +1,4 @@
-"""How a server comes to its cluster: it founds it with others, or asks to join it.
+"""The task that bootstraps a cluster with other servers, or joins an existing one.
 
 `catalog.server.bootstrap` decides the steps. Here each step is first made durable, and then
 published by gossip.
@@ -40,7 +40,7 @@ LOGGED_MAX: Final = 8
 
 
 class Bootstrap:
-    """Brings a server to its cluster."""
+    """Bootstraps a cluster or joins one."""
 
     def __init__(
         self,

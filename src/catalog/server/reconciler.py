@@ -52,7 +52,7 @@ class Reconciler:
         server = self._replica.server
         members = self._members()
         operations = reconcile(self._replica.registry, members, leader=server.id)
-        for command in batches(self._guarded(self._prudent(operations), members)):
+        for command in batches(self._guarded(self._without_early_removals(operations), members)):
             applied = await server.propose(encode(command))
             if not applied.ok:
                 log.info("reconciliation: %s", applied.detail)
@@ -85,7 +85,7 @@ class Reconciler:
                 log.warning("ignoring member %r: its metadata is invalid: %s", name, error)
         return members
 
-    def _prudent(self, operations: tuple[Operation, ...]) -> list[Operation]:
+    def _without_early_removals(self, operations: tuple[Operation, ...]) -> list[Operation]:
         """Leave out the removal of nodes that gossip may not know yet."""
         if trio.current_time() - self._begun >= GRACE_SECONDS:
             return list(operations)

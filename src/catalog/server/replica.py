@@ -83,7 +83,7 @@ class Replica:
         return applied
 
     async def _prepare(self, consistency: Consistency, max_stale: float | None = None) -> float:
-        """Make the replica fit for a read; return how old it may be."""
+        """Wait until the replica is current enough for a read; return its maximum age."""
         enough = self._confirmed > -inf and (max_stale is None or self.age <= max_stale)
         if consistency is Consistency.STALE and enough:
             return self.age
@@ -91,7 +91,7 @@ class Replica:
         return 0.0
 
     async def prepare_subscriber(self, *, new: bool) -> None:
-        """Make the replica fit for subscribers; new ones see their own writes if possible."""
+        """Wait until the replica can serve subscribers; new ones see their writes if possible."""
         if not new:
             await self._prepare(Consistency.STALE)
             return

@@ -51,7 +51,7 @@ class Subscriptions:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._clients: dict[str, Client] = {}
-        """By ID; the one that was used last is the last."""
+        """Clients by ID, least recently used first."""
 
     @answers(FollowMany)
     async def follow_many(self, request: FollowMany) -> FollowedNews:

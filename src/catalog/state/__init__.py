@@ -196,7 +196,7 @@ class Registry:
         return self._tables.sessions.get(session_id)
 
     def rules(self) -> RulesInForce | None:
-        """Return the autopilot's rules, or `None` if nobody has changed them."""
+        """Return the autopilot's rules, or `None` if they were never changed."""
         return self._tables.rules.get()
 
     @property

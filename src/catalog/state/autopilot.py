@@ -32,7 +32,7 @@ class RulesTable:
         return None
 
     def commit(self) -> None:
-        """End an entry."""
+        """Commit the changes of the current log entry."""
         self._rows.commit()
 
     def rollback(self) -> None:

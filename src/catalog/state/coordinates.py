@@ -53,7 +53,7 @@ class CoordinateTable:
         return [thing for _, thing in sorted(things, key=how_far)]
 
     def commit(self, index: int) -> bool:
-        """End an entry; return true if it changed a coordinate."""
+        """Commit the current entry; return true if it changed a coordinate."""
         changed = bool(self._rows.commit())
         if changed:
             self.index = index

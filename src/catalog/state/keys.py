@@ -63,7 +63,7 @@ class KeyTable:
     _recent_from: int = 0
     """All keys that changed after this index are in `_recent`."""
 
-    # Writes: each returns None, or why not.
+    # Writes: each returns None, or the reason why it was refused.
 
     def operate(self, operation: KeyOperation, index: int) -> Reason | None:
         """Apply an operation on keys."""
@@ -94,7 +94,7 @@ class KeyTable:
         session: str | None = None,
         lock_index: int | None = None,
     ) -> None:
-        """Write a key; `None`: who holds it, and how often it was acquired, stays."""
+        """Write a key. With `None`, its session and lock index stay unchanged."""
         old = self._entries.get(key)
         created = index
         if old is not None:
@@ -135,10 +135,10 @@ class KeyTable:
         del self._order[bisect_left(self._order, key)]
         self._forget(key)
 
-    # Ends of entries.
+    # Commit and rollback.
 
     def commit(self, index: int, stamp: int) -> dict[str, KeyValue | None]:
-        """End an entry: return the keys that it touched, as they were before it."""
+        """Commit the current entry: return the keys that it touched, as they were before it."""
         before = self._before
         if before:
             self._before = {}
@@ -150,14 +150,14 @@ class KeyTable:
                     self._tombstones.pop(key, None)  # the newest is the last
                     self._tombstones[key] = Tombstone(index, stamp, lock)
                 else:
-                    continue  # it came and went in this entry
+                    continue  # it was created and deleted in this entry
                 self._remember(key, index)
             self._gone.clear()
         self._sweep(stamp)
         return before
 
     def rollback(self) -> None:
-        """Put back what the current entry touched."""
+        """Undo the current entry."""
         before, self._before = self._before, {}
         many = len(before) > MANY
         for key, old in before.items():
@@ -238,13 +238,13 @@ class KeyTable:
     # Snapshots.
 
     def image(self) -> KeysImage:
-        """Return all that this table is, in canonical order."""
+        """Return the content of this table in canonical order."""
         tombstones = tuple(self._tombstones.items())
         return KeysImage(self.items(""), tombstones, self.swept_index, self.swept_lock)
 
     @classmethod
     def from_image(cls, image: KeysImage) -> KeyTable:
-        """Return the table that made this image."""
+        """Return the table with this content."""
         table = cls(image.swept_index, image.swept_lock, tombstones=dict(image.tombstones))
         for entry in image.entries:
             table._enter(entry)
@@ -260,7 +260,7 @@ class KeyTable:
         if old is None:
             insort(self._order, entry.key)
         elif old.session and old.session != entry.session:
-            self._let_go(old)
+            self._unlink_session(old)
         self._enter(entry)
 
     def _enter(self, entry: KeyValue) -> None:
@@ -273,9 +273,9 @@ class KeyTable:
         self._before.setdefault(key, old)
         self._gone[key] = old.lock_index
         if old.session:
-            self._let_go(old)
+            self._unlink_session(old)
 
-    def _let_go(self, old: KeyValue) -> None:
+    def _unlink_session(self, old: KeyValue) -> None:
         held = self._held[old.session]
         del held[old.key]
         if not held:

@@ -3,10 +3,10 @@
 Any session can acquire a key without a holder. This increases the key's lock index, which is part
 of the fencing token. The holder can acquire the key again to change its value.
 
-When a session ends without a release, its owner may not know that it has lost its locks. So nobody
-can acquire them until the lock-delay is over (Chubby, Burrows 2006, section 2.4). Consul keeps this
-delay in each server's memory, where a restart or a new leader loses it. Here it is part of the
-state, and measured by the clock of the log, so it is the same on all replicas.
+When a session ends without a release, its owner may not know that it has lost its locks. So no
+session can acquire them until the lock-delay is over (Chubby, Burrows 2006, section 2.4). Consul
+keeps this delay in each server's memory, where a restart or a new leader loses it. Here it is part
+of the state, and measured by the clock of the log, so it is the same on all replicas.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Locks:
         return session
 
     def commit(self, stamp: int) -> None:
-        """End an entry, and remove the delays that are over."""
+        """Commit the current entry, and remove the delays that are over."""
         while self._ends and self._ends[0][0] <= stamp:
             until, key = heappop(self._ends)
             if self._delays.get(key) == until:

@@ -85,7 +85,7 @@ class QueryTable:
             return None  # with this name the template gives an invalid service, tag or node
 
     def commit(self, index: int) -> bool:
-        """End an entry; return true if it changed a query."""
+        """Commit the current entry; return true if it changed a query."""
         changed = bool(self._rows.commit())
         if changed:
             self.index = index

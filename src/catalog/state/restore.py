@@ -153,7 +153,7 @@ class RestorableRegistry(WatchedRegistry):
         try:
             chunk = loads(payload.removeprefix(CHUNK_MARK), RestoreChunk)
         except ProtocolError:
-            return _refused(index, f"entry {index} is no piece of a snapshot of this version")
+            return _refused(index, f"entry {index} is not a chunk of a snapshot of this version")
         if chunk.number == 0:
             gathered = Gathering(chunk.id)
         if chunk.id != gathered.id or chunk.number != len(gathered.pieces):
@@ -208,10 +208,10 @@ def rebased(image: Image, keys: KeysImage, *, clock: int, index: int) -> Image:
     """Return an image as if the entry at `index` had written everything in it.
 
     Args:
-        image: what is to be restored.
-        keys: those that are replaced; the counters of their locks do not fall.
-        clock: that of the log, which goes on.
-        index: of the entry that does so.
+        image: the state to restore.
+        keys: the keys that are replaced; their lock indexes must not decrease.
+        clock: the current time of the log.
+        index: the index of the restoring entry.
 
     """
     later = clock - image.clock

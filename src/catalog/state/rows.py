@@ -58,7 +58,7 @@ class Rows(Generic[K, V]):
         return bool(self._before)
 
     def commit(self) -> dict[K, V | None]:
-        """End an entry; return the previous state of the rows that it changed."""
+        """Commit the current entry; return the previous state of the rows that it changed."""
         if not self._before:
             return self._before
         before, self._before = self._before, {}

@@ -207,10 +207,10 @@ class ServiceTable:
             self.records.set_check(record, owner, state, index)
         return None
 
-    # Ends of entries.
+    # Commit and rollback.
 
     def commit(self, index: int) -> Committed | None:
-        """End an entry; return its effects, or `None` if it had none."""
+        """Commit the current entry; return its effects, or `None` if it had none."""
         records = self.records
         if not (records.before or records.nodes_before):
             return None
@@ -416,7 +416,7 @@ def has_meta(node: Node, wanted: Mapping[str, str]) -> bool:
 def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[CheckState, ...]:
     """Return the checks of a service that is registered in place of `old`.
 
-    Registering a service removes no check, as in Consul: somebody who changes its tags need not
+    Registering a service removes no check, as in Consul: a client that changes its tags need not
     know its checks. `DeregisterCheck` removes them.
     """
     known = {} if old is None else {state.id: state for state in old.checks}

@@ -81,7 +81,7 @@ class SessionTable:
         return self._indexes.extinction if session is None else session.modify_index
 
     def commit(self, index: int) -> list[Session]:
-        """End an entry; return the sessions that it created or ended."""
+        """Commit the current entry; return the sessions that it created or ended."""
         before = self._rows.commit()
         if not before:
             return []

@@ -157,7 +157,7 @@ class Role:
 
 @frozen
 class Token:
-    """Permissions for whoever presents the secret."""
+    """An ACL token, which grants permissions to callers that present its secret."""
 
     accessor: str = field(validator=_check_id)
     """Identifies the token in lists, logs and errors. It gives no access."""

@@ -105,7 +105,7 @@ class Session:
     ttl: float | None = field(default=None, converter=seconds, validator=check_ttl)
     """Seconds without a renewal after which the session may end; it ends before twice that time."""
     lock_delay: float = field(default=15.0, converter=seconds, validator=check_lock_delay)
-    """Seconds after its end for which nobody can acquire keys that it had not released."""
+    """Seconds after its end for which no session can acquire keys that it had not released."""
     node_checks: tuple[str, ...] = field(
         default=(GOSSIP_CHECK,), converter=strings, validator=check_names
     )

@@ -281,7 +281,7 @@ def sealed(value: Mapping[str, Any]) -> Mapping[str, Any]:
     try:
         return MappingProxyType(dict(sorted(value.items())))
     except TypeError:
-        return MappingProxyType(dict(value))  # keys of mixed types: the validator says it better
+        return MappingProxyType(dict(value))  # mixed key types; the validator reports them
 
 
 def clip(output: str) -> str:

@@ -53,9 +53,9 @@ class Failover:
     """The other data centres to ask if there is no instance here."""
 
     nearest_n: int = field(default=0, validator=[instance_of(int), ge(0)])
-    """First this number of data centres, the nearest by round trip time first,"""
+    """The number of nearest data centres, by round-trip time, that are asked first."""
     datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
-    """then these, in their order. Unknown ones are left out."""
+    """The data centres that are asked next, in order. Unknown ones are skipped."""
 
 
 @frozen
@@ -67,10 +67,10 @@ class QueryService:
     only_passing: bool = field(default=False, validator=instance_of(bool))
     """True to leave out instances with a warning; critical ones are always left out."""
     near: str = field(default="", validator=check_optional_name)
-    """A node: the nearest to it come first. `_agent` is that of the agent asked, `_ip` the one that
-    has the address of whoever asks."""
+    """Sort by distance from this node. `_agent` means the agent that received the request, and
+    `_ip` the node with the client's address."""
     tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
-    """All of these; with `!` before it, not this one."""
+    """Tags that an instance must have. A tag with a leading `!` must be absent."""
     node_meta: Mapping[str, str] = field(
         factory=dict, converter=sealed, validator=check_meta, hash=False
     )
@@ -95,8 +95,8 @@ class PreparedQuery:
     dns_ttl: float | None = field(default=None, converter=seconds)
     """Seconds for which a DNS answer may be cached; `None`: the setting of the DNS server."""
     token: str = field(default="", converter=clip, validator=check_text)
-    """The secret of a token: whoever executes the query sees what this token may read. Empty: what
-    the own token may read."""
+    """The secret of the token whose permissions apply when the query is executed. If it is
+    empty, the caller's token applies."""
     create_index: int = 0
     modify_index: int = 0
 

@@ -43,14 +43,14 @@ from catalog.values.unchecked import structure_hook
 T = TypeVar("T")
 
 COMMAND_BYTES_MAX: Final = 1024 * 1024
-"""Size of one command as a log entry: the largest value (512 KiB) and other commands beside it."""
+"""The size limit of a log entry: the largest value (512 KiB) plus other commands in its batch."""
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size of any other message between agents: a view of about 30,000 instances."""
 
 REMEMBERED_MAX: Final = 4096
-"""Values of each kind that are remembered with their encodings, and the other way round."""
+"""The size of the encode and decode caches, in values of each kind."""
 REMEMBERED_BYTES_MAX: Final = 16 * 1024
-"""Larger encodings are not remembered: that of a service has those of its instances anyway."""
+"""Larger encodings are not cached. The instances of a large service are cached separately."""
 
 LogCommand: TypeAlias = Command | AccessCommand
 """Everything that a log entry can contain."""

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 import trio
 
-from catalog.client.background import beside
+from catalog.client.background import background_task
 from catalog.client.multiplexer import Multiplexer
 from catalog.client.subscriptions import KeySubscription, Subscription
 from catalog.errors import NoServers
@@ -41,7 +41,7 @@ async def stack(replica, nursery):
 
         async def follow(name: str, kind=Subscription):
             one = kind(name, transport, random=Random(1))
-            await stack.enter_async_context(beside(nursery, one.run))
+            await stack.enter_async_context(background_task(nursery, one.run))
             return one
 
         stack.follow = follow  # type: ignore[attr-defined]
@@ -107,8 +107,8 @@ async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autoj
     """Those that were closed at once, and those of a client that vanished with the next request."""
     transport = Multiplexer(replica, nursery)
     one, two = (Subscription(name, transport, random=Random(1)) for name in ("web", "db"))
-    async with beside(nursery, one.run):
-        async with beside(nursery, two.run):
+    async with background_task(nursery, one.run):
+        async with background_task(nursery, two.run):
             await anext(one)
             await anext(two)
         await trio.sleep(6)  # the poll that brought the request has ended
@@ -116,7 +116,7 @@ async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autoj
         assert ["web"] == [request.name for request, _ in client.pending.values()]
     await trio.sleep(1)
 
-    async with beside(nursery, Subscription("x", transport, random=Random(1)).run):
+    async with background_task(nursery, Subscription("x", transport, random=Random(1)).run):
         await trio.sleep(100)
         assert 1 == len(replica.subscriptions._clients)
 

@@ -183,7 +183,7 @@ def test_readers_are_notified_of_changes(write):
 
 def test_rules_are_parsed_where_a_policy_is_made():
     """Replicas apply the rules, and never parse a text."""
-    with pytest.raises(RulesError, match="no resource"):
+    with pytest.raises(RulesError, match="not a resource"):
         Policy(uuid(1), "ops", '{"keyprefix": {}}')
 
 

@@ -10,7 +10,7 @@ from attrs import define, field
 
 import catalog
 from catalog.interfaces.cli.exit_status import NO_START
-from catalog.interfaces.demo.processes import Child, ChildDied, Household
+from catalog.interfaces.demo.processes import Child, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, ServerState
 from catalog.interfaces.demo.site import HOST, Site, free_port
 from catalog.requests import AgentInfo, Info
@@ -50,7 +50,7 @@ class AgentProcess:
 class Cluster:
     """The servers and the client agent."""
 
-    household: Household
+    supervisor: Supervisor
     scene: Scene
     size: int
     site: Site | None = None
@@ -73,7 +73,7 @@ class Cluster:
             await self._plan()
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self.household.watch)
+                    nursery.start_soon(self.supervisor.watch)
                     first, *others = self.servers.values()
                     self.launch(first)
                     await self._wait_listening(first)
@@ -104,7 +104,7 @@ class Cluster:
 
     def launch(self, agent: AgentProcess) -> None:
         """Start or restart the process of an agent."""
-        agent.child = self.household.start(agent.name, "catalog", *agent.arguments)
+        agent.child = self.supervisor.start(agent.name, "catalog", *agent.arguments)
         if agent.name in self.servers:
             self.scene.servers[agent.name] = ServerState(agent.name, agent.address)
 
@@ -188,7 +188,7 @@ class Cluster:
                 name = f"{name}.{self.site.name}"
             if server:
                 arguments += ["--server", "--bootstrap-expect", str(self.size)]
-                arguments += ["--data-dir", str(self.household.directory / name)]
+                arguments += ["--data-dir", str(self.supervisor.directory / name)]
                 self.servers[name] = AgentProcess(name, address, tuple(arguments))
             else:
                 self.edge = AgentProcess(name, address, tuple(arguments))

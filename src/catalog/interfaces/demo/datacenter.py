@@ -11,7 +11,7 @@ from attrs import define, field
 import catalog
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer
-from catalog.interfaces.demo.processes import Child, Household
+from catalog.interfaces.demo.processes import Child, Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import Site
@@ -57,7 +57,7 @@ class Datacenter:
         """Start or restart a provider."""
         name = f"words-{number}.{self.name}"
         bind, advertise = await self.site.publish(PROVIDER_HOST + number)
-        self.providers[name] = self.cluster.household.start(
+        self.providers[name] = self.cluster.supervisor.start(
             name,
             "catalog.interfaces.demo.provider",
             *("--agent", self.address, "--name", name),
@@ -107,14 +107,14 @@ class Datacenter:
 
 
 async def start_datacenters(
-    household: Household, scene: Scene, relay: Relay, *, count: int, size: int
+    supervisor: Supervisor, scene: Scene, relay: Relay, *, count: int, size: int
 ) -> list[Datacenter]:
     """Start the data centres. All of them join through one address of the first."""
     started: list[Datacenter] = []
     for number in range(1, count + 1):
         join = relay.gates[started[0].site.host(1)].address if started else None
         site = Site(number, relay, join)
-        cluster = Cluster(household, scene, size, site)
+        cluster = Cluster(supervisor, scene, size, site)
         await cluster.start()
         started.append(Datacenter(site, cluster))
     return started

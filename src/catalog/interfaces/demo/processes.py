@@ -20,7 +20,7 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
-__all__ = ["Child", "ChildDied", "Household"]
+__all__ = ["Child", "ChildDied", "Supervisor"]
 
 LOOK_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
@@ -32,10 +32,10 @@ LINE_BYTES_MAX = 1 << 20
 class ChildDied(Exception):
     """A child process exited unexpectedly. The demo stops and cleans up."""
 
-    def __init__(self, child: Child, last_words: str) -> None:
+    def __init__(self, child: Child, last_log_line: str) -> None:
         super().__init__(
             f"{child.name} ended by itself with status {child.process.returncode}: "
-            f"{last_words or 'it said nothing'}"
+            f"{last_log_line or 'it said nothing'}"
         )
         self.child = child
 
@@ -63,7 +63,7 @@ class Child:
         self.process.kill()
         self.process.wait()
 
-    def last_words(self) -> str:
+    def last_log_line(self) -> str:
         """Return the last line of its log, ignoring traceback frames."""
         with contextlib.suppress(OSError):
             lines = self.log.read_text(encoding="utf-8", errors="replace").splitlines()
@@ -86,7 +86,7 @@ class Child:
 
 
 @define
-class Household:
+class Supervisor:
     """All child processes of one demo, and their working directory."""
 
     directory: Path
@@ -95,7 +95,7 @@ class Household:
     children: list[Child] = field(factory=list)
 
     @classmethod
-    def open(cls, keep: Path | None) -> Household:
+    def open(cls, keep: Path | None) -> Supervisor:
         """Create the working directory at `keep`, or in a temporary place.
 
         Raises:
@@ -142,7 +142,7 @@ class Household:
         while True:
             for child in self.children:
                 if not child.killed and not child.alive:
-                    raise ChildDied(child, child.last_words())
+                    raise ChildDied(child, child.last_log_line())
             await trio.sleep(LOOK_SECONDS)
 
     def close(self) -> None:

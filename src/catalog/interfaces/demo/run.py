@@ -20,7 +20,7 @@ import catalog
 from catalog.interfaces.cli.exit_status import DONE, FAILED, Failure, sentence
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.display import choose, showing
-from catalog.interfaces.demo.processes import SIGNALS, ChildDied, Household
+from catalog.interfaces.demo.processes import SIGNALS, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, Summary
 from catalog.interfaces.demo.story import Story
 from catalog.interfaces.demo.wan_story import WanStory
@@ -64,7 +64,7 @@ async def _main(options: Options) -> int:
     interruption: signal.Signals | None = None
     with trio.open_signal_receiver(*SIGNALS) as signals:
         try:
-            household = Household.open(options.keep)
+            supervisor = Supervisor.open(options.keep)
         except (OSError, ValueError) as error:
             raise Failure(f"demo: {sentence(error)}") from None
         try:
@@ -77,27 +77,27 @@ async def _main(options: Options) -> int:
                         nursery.cancel_scope.cancel()
 
                 nursery.start_soon(interrupt, signals)
-                await _play(options, scene, household)
+                await _play(options, scene, supervisor)
                 nursery.cancel_scope.cancel()
         except* (ChildDied, Failure, catalog.CatalogError, OSError) as group:
             scene.fail(sentence(first_error(group)))
         finally:
-            household.close()
+            supervisor.close()
     if interruption is not None:
         scene.fail(f"interrupted by {interruption.name}")
     return _conclude(options, scene, interruption)
 
 
-async def _play(options: Options, scene: Scene, household: Household) -> None:
+async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
     several = options.datacenters > 1
     limit = options.seconds + (WAN_REST_SECONDS if several else REST_SECONDS)
     with trio.move_on_after(limit) as scope:
         async with trio.open_nursery() as nursery:
             if several:
                 sizes = options.datacenters, options.servers
-                await WanStory(scene, household, nursery, *sizes, options.seconds).play()
+                await WanStory(scene, supervisor, nursery, *sizes, options.seconds).play()
             else:
-                cluster = Cluster(household, scene, options.servers)
+                cluster = Cluster(supervisor, scene, options.servers)
                 await Story(scene, cluster, nursery, options.seconds).play()
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:

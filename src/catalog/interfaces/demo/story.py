@@ -75,7 +75,7 @@ class Story:
         scene, cluster = self.scene, self.cluster
         with trio.move_on_after(START_SECONDS):
             await cluster.start()
-            self.nursery.start_soon(cluster.household.watch)
+            self.nursery.start_soon(cluster.supervisor.watch)
             for agent in cluster.servers.values():
                 self.nursery.start_soon(cluster.observe, agent)
             where = ", ".join(one.address for one in cluster.servers.values())
@@ -95,11 +95,11 @@ class Story:
         places = [*followers[:2], cluster.edge, cluster.edge]
         for number, agent in enumerate(places, 1):
             name = f"words-{number}"
-            child = cluster.household.start(
+            child = cluster.supervisor.start(
                 name, "catalog.interfaces.demo.provider", "--agent", agent.address, "--name", name
             )
             self.providers[name] = (agent, child)
-        consumer = cluster.household.start(
+        consumer = cluster.supervisor.start(
             "consumer",
             "catalog.interfaces.demo.consumer",
             "--agent",

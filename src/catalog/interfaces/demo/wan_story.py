@@ -17,7 +17,7 @@ from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.load import start_writers, stop_writers
-from catalog.interfaces.demo.processes import Household
+from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
@@ -62,7 +62,7 @@ class WanStory:
     """One run of the demo."""
 
     scene: Scene
-    household: Household
+    supervisor: Supervisor
     nursery: trio.Nursery
     """The nursery for background tasks."""
     count: int
@@ -104,9 +104,9 @@ class WanStory:
         scene.links = LINKS
         with trio.move_on_after(START_SECONDS):
             self.places = await start_datacenters(
-                self.household, scene, self.relay, count=self.count, size=self.size
+                self.supervisor, scene, self.relay, count=self.count, size=self.size
             )
-            self.nursery.start_soon(self.household.watch)
+            self.nursery.start_soon(self.supervisor.watch)
             for place in self.places:
                 for server in place.cluster.servers.values():
                     self.nursery.start_soon(place.cluster.observe, server)
@@ -126,7 +126,7 @@ class WanStory:
                 await place.offer(number)
         await here.keep_query(others)
         await here.site.publish(CONSUMER_HOST)
-        consumer = self.household.start(
+        consumer = self.supervisor.start(
             "consumer",
             "catalog.interfaces.demo.consumer",
             *("--agent", here.address, "--query", "words"),
@@ -204,7 +204,7 @@ class WanStory:
         self._set_cut(cut=True)
         scene.tell(f"the WAN is cut, for {CUT_SECONDS:g} s: each data centre is alone", "kill")
         before = {place.name: len(place.ledger.acknowledged) for place in self.places}
-        await self._ask_in_vain()
+        await self._check_unreachable()
         worked = True
         for place in self.places:
             took = await scene.within(
@@ -215,7 +215,7 @@ class WanStory:
             worked = worked and took is not None
         scene.summary.wan_cut_local_writes_ok = worked
 
-    async def _ask_in_vain(self) -> None:
+    async def _check_unreachable(self) -> None:
         """Check that the next data centre stays unreachable during the partition."""
         here, there, *_ = self.places
         with trio.move_on_after(CUT_SECONDS):

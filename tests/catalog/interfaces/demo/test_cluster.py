@@ -12,7 +12,7 @@ from catalog import Agent, AgentConfig, Consistency, open_catalog
 from catalog.interfaces.demo import cluster as cluster_module
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer, value_of
-from catalog.interfaces.demo.processes import Household
+from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import free_port
 from catalog.interfaces.demo.verify import count_lost
@@ -31,11 +31,11 @@ async def agent() -> AsyncIterator[Agent]:
 
 
 @pytest.fixture
-def household() -> Iterator[Household]:
-    """An empty household, closed at the end."""
-    household = Household.open(None)
-    yield household
-    household.close()
+def supervisor() -> Iterator[Supervisor]:
+    """An empty supervisor, closed at the end."""
+    supervisor = Supervisor.open(None)
+    yield supervisor
+    supervisor.close()
 
 
 @pytest.mark.parametrize("consistency", list(Consistency))
@@ -72,7 +72,7 @@ async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> Non
 
 
 async def test_a_port_that_was_taken_meanwhile_is_replaced(
-    household: Household, monkeypatch: pytest.MonkeyPatch
+    supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All agents start anew on other ports, and the cluster comes about."""
     with socket.socket() as stranger:
@@ -83,7 +83,7 @@ async def test_a_port_that_was_taken_meanwhile_is_replaced(
         monkeypatch.setattr(
             cluster_module, "free_port", lambda _: ports.pop(0) if ports else free_port()
         )
-        cluster = Cluster(household, Scene(), size=3)
+        cluster = Cluster(supervisor, Scene(), size=3)
         with trio.fail_after(LIMIT_SECONDS):
             await cluster.start()
             async with trio.open_nursery() as nursery:

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from catalog.interfaces.demo.processes import ChildDied, Household
+from catalog.interfaces.demo.processes import ChildDied, Supervisor
 
 
 def runs(process_id: int) -> bool:
@@ -27,11 +27,11 @@ def runs(process_id: int) -> bool:
 
 
 @pytest.fixture
-def household() -> Iterator[Household]:
-    """An empty household, closed at the end."""
-    household = Household.open(None)
-    yield household
-    household.close()
+def supervisor() -> Iterator[Supervisor]:
+    """An empty supervisor, closed at the end."""
+    supervisor = Supervisor.open(None)
+    yield supervisor
+    supervisor.close()
 
 
 @pytest.fixture
@@ -47,65 +47,65 @@ def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], s
 
 
 async def test_a_child_runs_a_module_with_its_arguments(
-    household: Household, module: Callable[[str], str]
+    supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """What it prints arrives line by line, the last one included."""
     name = module("import sys; print(*sys.argv[1:]); print(__name__)")
-    child = household.start("one", name, "a", "b", piped=True)
+    child = supervisor.start("one", name, "a", "b", piped=True)
 
     with trio.fail_after(20):
         assert [b"a b", b"__main__"] == [line async for line in child.lines()]
 
 
 async def test_a_child_that_ends_by_itself_ends_the_watch(
-    household: Household, module: Callable[[str], str]
+    supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """The error names the child, its status and its last words."""
     name = module("import sys; sys.exit('no such luck')")
-    household.start("unlucky", name)
+    supervisor.start("unlucky", name)
 
     with trio.fail_after(20), pytest.raises(ChildDied, match=r"unlucky.*status 1.*no such luck"):
-        await household.watch()
+        await supervisor.watch()
 
 
 async def test_a_killed_child_does_not_end_the_watch(
-    household: Household, module: Callable[[str], str]
+    supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """Who was killed on purpose is not missed."""
-    child = household.start("one", module("import time; time.sleep(60)"))
+    child = supervisor.start("one", module("import time; time.sleep(60)"))
     child.kill()
 
     with trio.move_on_after(0.2) as scope:
-        await household.watch()
+        await supervisor.watch()
     assert scope.cancelled_caught
     assert child.process.returncode == -signal.SIGKILL
 
 
 async def test_closing_ends_every_child_and_removes_the_directory(
-    household: Household, module: Callable[[str], str]
+    supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
     """Twice is as good as once."""
-    child = household.start("one", module("import time; time.sleep(60)"), piped=True)
+    child = supervisor.start("one", module("import time; time.sleep(60)"), piped=True)
     assert child.alive
-    assert household.directory.is_dir()
+    assert supervisor.directory.is_dir()
 
-    household.close()
-    household.close()
+    supervisor.close()
+    supervisor.close()
 
     assert not runs(child.process.pid)
-    assert not household.directory.exists()
+    assert not supervisor.directory.exists()
 
 
 def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
     """What the caller named stays; what is not empty is refused untouched."""
     kept = tmp_path / "kept"
-    household = Household.open(kept)
+    supervisor = Supervisor.open(kept)
     (kept / "log").write_text("x")
-    household.close()
+    supervisor.close()
 
     assert (kept / "log").read_text() == "x"
     with pytest.raises(ValueError, match="not empty"):
-        Household.open(kept)
+        Supervisor.open(kept)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
