@@ -18,7 +18,7 @@ from attrs import define, field
 from catalog import connect
 from catalog.client.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
-from catalog.interfaces.demo.processes import Child, Household
+from catalog.interfaces.demo.processes import Child, Supervisor
 from catalog.values.model import KeyValue
 from quorum.testing.simulation.linearizability import Operation, unexplained
 
@@ -91,7 +91,7 @@ def values_of(entry: KeyValue | None) -> tuple[int, ...]:
 class Servers:
     """Three server processes on fixed ports."""
 
-    household: Household
+    supervisor: Supervisor
     ports: tuple[int, ...]
     children: dict[str, Child] = field(factory=dict)
 
@@ -103,10 +103,10 @@ class Servers:
         """Start a server, with the data that it has."""
         arguments = ["--server", "--bootstrap-expect", "3", "--name", name]
         arguments += ["--bind", self.address(name), "--data-dir"]
-        arguments += [str(self.household.directory / name)]
+        arguments += [str(self.supervisor.directory / name)]
         for other in NAMES:
             arguments += ["--join", self.address(other)] if other != name else []
-        self.children[name] = self.household.start(name, "catalog", "agent", *arguments)
+        self.children[name] = self.supervisor.start(name, "catalog", "agent", *arguments)
 
     async def torment(self, random: Random, counts: Counter[str]) -> None:
         """Kill and pause one after the other, never more than one at a time."""
@@ -135,9 +135,9 @@ def servers(tmp_path: Path):
     ports = tuple(one.getsockname()[1] for one in sockets)
     for one in sockets:
         one.close()
-    household = Household.open(tmp_path / "servers")
-    yield Servers(household, ports)
-    household.close()
+    supervisor = Supervisor.open(tmp_path / "servers")
+    yield Servers(supervisor, ports)
+    supervisor.close()
 
 
 async def first_answer(address: str) -> None:
