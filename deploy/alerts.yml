@@ -1,4 +1,4 @@
-# Rules for Prometheus: what is worth waking somebody. docs/runbooks.md says what to do then.
+# Alerting rules for Prometheus. docs/runbooks.md explains how to respond.
 groups:
   - name: quorum
     rules:

@@ -18,7 +18,7 @@ NAMES = ("ann", "bob", "cem")
 
 @define
 class Counter:
-    """What is replicated. Only commands change it, in the same order everywhere."""
+    """The replicated state. Only commands change it, in the same order on every server."""
 
     total: int = 0
 

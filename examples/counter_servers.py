@@ -26,7 +26,7 @@ from quorum import JournalStorage, Members, TcpLinks, command, open_replica
 
 @define
 class Counter:
-    """What is replicated."""
+    """The replicated state."""
 
     total: int = 0
 
@@ -53,7 +53,7 @@ async def serve(name: str, directory: str, peers: list[str]) -> None:
 
 
 def free_port() -> int:
-    """A port that nobody listens on just now."""
+    """Return a port that is currently free."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port: int = listener.getsockname()[1]
         return port

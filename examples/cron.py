@@ -2,11 +2,11 @@
 
     python cron.py backup 10.0.0.1:8300
 
-in the crontab of each machine asks the agent there (`catalog agent ...`). One of them gets the
-lock and works; the others wait, and see that it is done. If the first dies, the next one does it.
-What is stored carries a token that grows, so that a machine which was paused cannot spoil it.
+in the crontab of each machine asks the agent there (`catalog agent ...`). One of them gets the lock
+and works; the others wait, and see that it is done. If the first dies, the next one does it. The
+result is stored with a fencing token, so a paused machine cannot overwrite it.
 
-Without arguments three machines are played here, with an agent in memory.
+Without arguments three machines are simulated here, with an agent in memory.
 
 Prints:
     Monday: 1 of 3 machines made the backup
@@ -25,30 +25,30 @@ WAIT_SECONDS = 3600.0
 
 
 def run_once(registry: Catalog, job: str, night: str) -> int:
-    """Do the job, unless somebody has done it that night; return our token, or 0."""
+    """Run the job unless it has already run that night; return the fencing token, or 0."""
     with within(WAIT_SECONDS, registry.lock(f"cron/{job}")) as held:
         last = registry.get(f"cron/{job}/done")
         if last is not None and last.value == night.encode():
             return 0
         back_up(fence=held.token.lock_index)
-        held.check()  # or somebody else may be at it by now
+        held.check()  # otherwise another machine may hold the lock by now
         registry.put(f"cron/{job}/done", night.encode())
         return held.token.lock_index
 
 
 def back_up(fence: int) -> None:
-    """Work. Whoever stores the result refuses a lower fence than it has seen."""
+    """Make the backup. Its storage must reject tokens below the highest one it has seen."""
     assert fence > 0
 
 
 def machine(address: str, night: str) -> int:
-    """What cron starts on one machine."""
+    """Run the cron job of one machine."""
     with connect(address) as registry:
         return run_once(registry, "backup", night)
 
 
 def main() -> None:
-    """Play two nights with three machines."""
+    """Simulate two nights with three machines."""
     tokens = []
     with open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent, ThreadPoolExecutor(3) as pool:
         agent.wait_leader()

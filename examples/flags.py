@@ -1,6 +1,6 @@
 """A registry of your own: feature flags, from `quorum`, `rumor`, and parts of `catalog`.
 
-    python examples/flags.py                                     a story, on this machine
+    python examples/flags.py                                     a demo on this machine
     python examples/flags.py ann 10.0.0.1:7000 /var/lib/flags                     the first server
     python examples/flags.py bob 10.0.0.2:7000 /var/lib/flags 10.0.0.1:7000       any other one
 
@@ -62,15 +62,16 @@ from quorum import (
 from rumor import Health
 
 FLAGS = b"FLG1"
-"""What a connection of an application begins with; then come lines of JSON, one for each change."""
+"""The first bytes of an application's connection. One line of JSON follows for each change."""
 ROLE = {"role": "flags"}
-"""What servers say of themselves by gossip."""
+"""The gossip metadata that marks a member as a server."""
 GONE = (OSError, trio.BrokenResourceError)
 LINE_BYTES_MAX = 1 << 20
 SIZE = 3
 """Lost servers are removed only if so many remain."""
 RULES = Rules(interval=0.2, stable_seconds=0.5)
-"""By which a new server votes: soon, since this is a story. The defaults are for real life."""
+"""Autopilot rules that promote new servers quickly, for the demo. Use the defaults in
+production."""
 STANDINGS = {
     Health.ALIVE: Standing.ALIVE,
     Health.SUSPECT: Standing.ALIVE,
@@ -83,7 +84,7 @@ log = logging.getLogger("flags")
 
 @define
 class Flags:
-    """What is replicated."""
+    """The replicated state."""
 
     values: dict[str, bool] = field(factory=dict)
 
@@ -122,7 +123,7 @@ async def open_flags(
 
 
 async def serve(replica: Replica[Flags], listener: ProtocolListener) -> None:
-    """Tell each application all flags, now and after each change; switch what it asks for."""
+    """Send each application all flags, now and after each change, and apply its updates."""
 
     async def follow(stream: trio.SocketStream) -> None:
         with suppress(*GONE):
@@ -132,7 +133,8 @@ async def serve(replica: Replica[Flags], listener: ProtocolListener) -> None:
     async def converse(stream: trio.SocketStream) -> None:
         async with stream, trio.open_nursery() as nursery:
             nursery.start_soon(follow, stream)
-            with suppress(*GONE, TypeError, ValueError):  # whoever sends nonsense is hung up on
+            # Disconnect clients that send invalid data.
+            with suppress(*GONE, TypeError, ValueError):
                 async with aclosing(lines(stream)) as wishes:
                     async for name, to in wishes:
                         await replica.do(Flags.switch, name, to)
@@ -149,11 +151,11 @@ async def lines(stream: trio.SocketStream) -> AsyncGenerator[Any, None]:
         for line in whole:
             yield json.loads(line)
         if len(rest) > LINE_BYTES_MAX:
-            raise ValueError("that is no line of ours")
+            raise ValueError("the line is invalid")
 
 
 async def steer(server: Server, gossip: rumor.Agent) -> None:
-    """While this server leads, let in whom gossip shows, and remove who is gone."""
+    """While this server leads, add the servers that gossip finds and remove lost ones."""
     record = Record()
     while True:
         await trio.sleep(RULES.interval)
@@ -210,15 +212,15 @@ class Copy:
     changed: trio.Event = field(factory=trio.Event)
     """Set, and replaced by a new one, when there is news."""
     server: str = ""
-    """Whom it follows."""
+    """The server that this copy follows."""
     _stream: trio.SocketStream | None = None
 
     def is_on(self, name: str) -> bool:
-        """Tell at once, whatever has become of the servers."""
+        """Return a flag from the local copy, even if no server is reachable."""
         return self.values.get(name, False)
 
     async def switch(self, name: str, *, to: bool) -> None:
-        """Switch a flag for everybody; it is done when this copy says so."""
+        """Set a flag in the cluster, and wait until this copy shows the change."""
         while self.values.get(name) is not to:
             if self._stream is not None:
                 with suppress(*GONE):
@@ -245,11 +247,11 @@ class Copy:
                     self.changed = trio.Event()
 
 
-# The story.
+# The demo.
 
 
 async def tell() -> None:
-    """Three servers and an application in this process; then the servers go."""
+    """Run three servers and an application in this process, then stop the servers."""
     scopes: dict[str, trio.CancelScope] = {}
     replicas: dict[str, Replica[Flags]] = {}
 

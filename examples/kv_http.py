@@ -1,4 +1,4 @@
-"""A replicated key-value store with HTTP in front: what `quorum` needs to be a service of your own.
+"""A replicated key-value store with an HTTP API: a complete service built on `quorum`.
 
     python examples/kv_http.py               three servers in this process, and a client
     python examples/kv_http.py kv.toml       one server, until SIGTERM; deploy/kv.toml is an example
@@ -53,14 +53,14 @@ from quorum.metrics import ServerCollector
 from quorum.settings import load_settings
 
 HTTP_PORT = 8080
-"""On the host at which a server listens for the others."""
+"""The HTTP port. The host is the same as for Raft."""
 SECONDS_MAX = 5.0
-"""For one request; after that nobody knows what became of it."""
+"""The timeout of a request. After it the outcome is unknown."""
 
 
 @attrs.define
 class Keys:
-    """What is replicated."""
+    """The replicated state."""
 
     values: dict[str, str] = attrs.Factory(dict)
 
@@ -101,7 +101,7 @@ class Api:
     async def answer(
         self, handler: Callable[[Request], Awaitable[Response]], request: Request
     ) -> Response:
-        """Answer, with a status that says what became of it and a text that says what to do."""
+        """Handle a request, and turn errors into a status and a message with advice."""
         try:
             with trio.fail_after(SECONDS_MAX):
                 return await handler(request)
@@ -132,11 +132,11 @@ class Api:
         return PlainTextResponse("ok\n")
 
     async def members(self, _: Request) -> Response:
-        """Tell who the cluster consists of, as this server knows it."""
+        """Return the cluster's members, as this server knows them."""
         return JSONResponse(attrs.asdict(self.server.statistics().members))
 
     async def member(self, request: Request) -> Response:
-        """Let a server in (its address is the body; `?replaces=` whom), or take one out."""
+        """Add or remove a server. The body is its address; `?replaces=` names an old server."""
         name, old = request.path_params["name"], request.query_params.get("replaces")
         if request.method == "DELETE":
             await self.server.remove_member(name)
@@ -154,16 +154,16 @@ class Api:
         return PlainTextResponse("ok\n")
 
     async def live(self, _: Request) -> Response:
-        """Answer: more is not to be asked of a living process."""
+        """Answer the liveness probe, which always succeeds."""
         return PlainTextResponse("live\n")
 
     async def ready(self, _: Request) -> Response:
-        """Tell a load balancer whether to send requests here, and people why not."""
+        """Answer the readiness probe, with the reason if the server is not ready."""
         readiness = check(self.server.statistics())
         return JSONResponse(attrs.asdict(readiness), 200 if readiness.ready else 503)
 
     async def metrics(self, _: Request) -> Response:
-        """Tell Prometheus everything."""
+        """Return the metrics for Prometheus."""
         return Response(generate_latest(self.registry), media_type="text/plain; version=0.0.4")
 
 
@@ -180,7 +180,7 @@ class JsonLines(logging.Formatter):
 
 
 async def serve(path: str) -> None:
-    """Run one server until a signal; then another one leads before this one stops."""
+    """Run one server until a signal arrives, then transfer leadership and stop."""
     settings = load_settings(path, environment="QUORUM_")
     host = settings.listen.rpartition(":")[0]
     http = HttpConfig.from_mapping(bind=f"{host}:{HTTP_PORT}", errorlog=logging.getLogger("http"))

@@ -1,7 +1,7 @@
-"""Who is in the chat: presence by gossip, with no server and no database.
+"""Presence in a chat by gossip, without a server or a database.
 
-Each user's process is a member, and says of itself how its user is. The others hear of it within a
-second, also of those who vanish without a word.
+Each user's process is a member, and publishes the user's status as metadata. The other members see
+changes within a second, and detect processes that crash.
 
 Prints:
     bob is online
@@ -31,7 +31,7 @@ async def next_news(events: Subscription, me: str) -> str:
 
 
 async def visit(room: Agent, events: Subscription) -> None:
-    """Have two more come and go, as `room` sees it."""
+    """Let two more members join and go, and print the events that `room` sees."""
     config, seeds, online = Config.local(), [room.address], {"status": "online"}
     async with open_agent("bob", seeds=seeds, config=config, meta=online) as bob:
         print(await next_news(events, room.name))
@@ -41,11 +41,11 @@ async def visit(room: Agent, events: Subscription) -> None:
             print(await next_news(events, room.name))
             await cem.leave()
             print(await next_news(events, room.name))
-    print(await next_news(events, room.name))  # bob said nothing
+    print(await next_news(events, room.name))  # bob stopped without leaving
 
 
 async def main() -> None:
-    """Be ann, and watch."""
+    """Run the member ann, and print her events."""
     async with open_agent("ann", config=Config.local()) as ann, ann.subscribe() as events:
         await visit(ann, events)
 

@@ -19,7 +19,7 @@ from quorum.blocking import Replica, open_replica
 
 @define
 class Hall:
-    """What was a `SyncObj`."""
+    """The replicated class, which was a `SyncObj`."""
 
     seats: dict[int, str] = field(factory=dict)
 
@@ -32,13 +32,13 @@ class Hall:
         return True
 
     def free(self, size: int) -> int:
-        """How many are left."""
+        """Return the number of free seats."""
         return size - len(self.seats)
 
 
 @define
 class App:
-    """What was the list of consumers: all that shares a log."""
+    """All objects that share the log; this replaces the list of consumers."""
 
     hall: Hall = field(factory=Hall)
     sold: Counter = field(factory=Counter)
@@ -46,14 +46,14 @@ class App:
 
 
 def close_the_books(app: Replica[App]) -> str:
-    """Nobody else does this meanwhile."""
+    """Count the seats while holding a lock."""
     with app.part(lambda app: app.books).block(hold):
         sold, free = app.read(lambda app: (app.sold.total, app.hall.free(100)))
         return f"{sold} sold, {free} free"
 
 
 def free_address() -> str:
-    """Where nobody listens just now."""
+    """Return an address whose port is currently free."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         return f"127.0.0.1:{listener.getsockname()[1]}"
 

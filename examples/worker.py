@@ -2,8 +2,8 @@
 
 `lifespan` is what FastAPI and Starlette take (`FastAPI(lifespan=lifespan_of("ann", ...))`); neither
 is needed here. The worker runs where the lock is held, which need not be where Raft's leader is. It
-gets a token that grows with each holder. What it writes to refuses a lower one: a process that was
-paused, and does not know yet that it has lost the lock, does no harm.
+gets a fencing token that grows with each holder. The database rejects lower tokens, so a paused
+process that has lost the lock does no harm.
 
 Prints:
     one of three works
@@ -26,15 +26,15 @@ NAMES = ("ann", "bob", "cem")
 
 
 class Invoices:
-    """What the worker writes to: a database, say, that all processes reach."""
+    """A stand-in for a database that all processes share."""
 
     def __init__(self) -> None:
         self.tokens: list[int] = []
         self.workers: asyncio.Queue[str] = asyncio.Queue()
-        """Each new one, once it has written something."""
+        """The name of each new worker, after its first write."""
 
     def write(self, name: str, token: int) -> None:
-        """Take an invoice, but not from who has lost the lock."""
+        """Store an invoice, unless its fencing token is stale."""
         newest = max(self.tokens, default=0)
         if token < newest:
             raise PermissionError(f"{name} has lost the lock")
@@ -52,7 +52,7 @@ async def work(name: str, lock: Replica[Lock], invoices: Invoices) -> None:
                 while True:
                     invoices.write(name, token)
                     await asyncio.sleep(0.01)
-        except Exception:  # nobody looks at this task: so it must not end, nor be silent
+        except Exception:  # no task awaits this one, so log the error and continue
             log.exception("the worker at %s has failed; it will try again", name)
             await asyncio.sleep(1.0)  # another one may have its turn
 
@@ -60,9 +60,9 @@ async def work(name: str, lock: Replica[Lock], invoices: Invoices) -> None:
 def lifespan_of(
     name: str, network: MemoryNetwork, invoices: Invoices
 ) -> Callable[[object], AbstractAsyncContextManager[None]]:
-    """Make what an application does around its life; in use, with `JournalStorage`, `TcpLinks`.
+    """Return the application's lifespan. In production use `JournalStorage` and `TcpLinks`.
 
-    There it also ends the process when the server here fails: see docs/event-loops.md.
+    In production also end the process when the server fails: see docs/embedding.md.
     """
 
     @asynccontextmanager
@@ -80,7 +80,7 @@ def lifespan_of(
 
 
 async def main() -> None:
-    """Play three processes of the application, and shut down the one that works."""
+    """Simulate three processes of the application, and shut down the one that works."""
     network, invoices = MemoryNetwork(), Invoices()
     async with asyncio.TaskGroup() as group:
         stops = {name: asyncio.Event() for name in NAMES}

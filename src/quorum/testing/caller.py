@@ -61,7 +61,7 @@ class Caller(Generic[M]):
 
         See `Server.read_barrier` for `lease`, `max_age` and the errors.
         """
-        world, node = self._world, at or self._choose(anybody=0.5)
+        world, node = self._world, at or self._choose(random_share=0.5)
         floor = world.observer.commit_at(max(0.0, world.now - max_age / node.rate))
         event, call = world.clients.read(node.id, world.now, floor, lease=lease, max_age=max_age)
         machine: M = await self._answer(node, event, call, unknown=_unanswered)
@@ -91,10 +91,10 @@ class Caller(Generic[M]):
             raise refused(call.refusal)
         raise superseded() if call.outcome is Outcome.FAILED else unknown()
 
-    def _choose(self, *, anybody: float = 0.0) -> Node:
-        """Return the server for the next request; with the probability `anybody` a random one."""
+    def _choose(self, *, random_share: float = 0.0) -> Node:
+        """Choose the server for a request; a random one with probability `random_share`."""
         name, self._next = self._next, None
-        if self.random.random() < anybody:
+        if self.random.random() < random_share:
             name = None
         return self._world.nodes[name or self.random.choice(list(self._world.nodes))]
 

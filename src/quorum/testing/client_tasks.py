@@ -84,11 +84,11 @@ class ClientTasks(Generic[M]):
             nursery.start_soon(self._clients)
             for _ in self.trial.play():
                 if self.trial.stopped and not self._scope.cancel_called:
-                    self._dismiss()
+                    self._cancel_clients()
                 if self._news:
                     await self._turn()
             self.trial.stopped = True
-            self._dismiss()
+            self._cancel_clients()
             while nursery.child_tasks:
                 await trio.testing.wait_all_tasks_blocked()
                 rest = trio.lowlevel.current_statistics().seconds_to_next_deadline
@@ -96,7 +96,7 @@ class ClientTasks(Generic[M]):
                     raise RuntimeError("the workload does not end when it is cancelled")
                 self._clock.rest += 0.0 if rest == inf else rest
 
-    def _dismiss(self) -> None:
+    def _cancel_clients(self) -> None:
         self._scope.cancel()
         self._news = True
 

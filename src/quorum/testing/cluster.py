@@ -34,7 +34,7 @@ from quorum.trio.server import Server, open_server
 M = TypeVar("M")
 
 LOOK_SECONDS = 0.01
-"""Seconds between two looks at a state that has no event."""
+"""The polling interval in seconds, for state changes that have no event."""
 
 
 @define

@@ -158,7 +158,7 @@ async def keeps_the_order_for_each_peer(make: LinkFactory) -> None:
         for end, remainder in ((bob, 1), (cem, 0)):
             terms = [message.term for _, message in end.mailbox.messages if message.term]
             assert terms == sorted(terms), "they came in another order"
-            assert {remainder} == {term % 2 for term in terms}, "they came to somebody else"
+            assert {remainder} == {term % 2 for term in terms}, "they arrived at another server"
 
 
 async def never_blocks_nor_raises(make: LinkFactory) -> None:
@@ -202,7 +202,7 @@ async def says_when_a_snapshot_did_not_arrive(make: LinkFactory) -> None:
                     await ann.link.send_snapshot(name, message, snapshot)
             except (OSError, ProtocolError):
                 continue
-            raise AssertionError(f"a snapshot for {name} was lost, and nobody was told")
+            raise AssertionError(f"a snapshot for {name} was lost, and no error was raised")
 
 
 LINK_CHECKS: tuple[LinkCheck, ...] = (

@@ -30,7 +30,7 @@ from quorum.trio.server import Server
 S = TypeVar("S")
 
 LOOK_SECONDS = 0.01
-"""Seconds between two looks at the applied index."""
+"""The interval in seconds for polling the applied index."""
 
 
 @define(eq=False)
@@ -59,7 +59,7 @@ class SimulatedServer:
     def statistics(self) -> Statistics:
         """See `Server.statistics`."""
         core = self._check().core
-        assert core is not None, "a server that lives this life is up"
+        assert core is not None, "the server has not crashed since it started"
         return core.statistics()
 
     @property

@@ -40,12 +40,12 @@ def write(
     reset: SnapshotMark | None = None,
     ticket: int = 1,
 ) -> Persist:
-    """A `Persist` in short."""
+    """Build a `Persist` with defaults."""
     return Persist(ticket, term, vote, run, reset)
 
 
 async def reopened(make: StorageFactory) -> Recovered:
-    """What a restart finds."""
+    """Reopen the storage and return the recovered state."""
     storage = make()
     try:
         return await storage.load()
@@ -90,7 +90,7 @@ async def begins_empty(make: StorageFactory) -> None:
 
 
 async def keeps_term_vote_and_entries(make: StorageFactory) -> None:
-    """What was persisted comes back: hard state and entries of all batches, in order."""
+    """A restart recovers the term, the vote and the entries of all batches, in order."""
     run = Entries(1, (1, 1, 2), (5, 6, 6), b"\x01\x02\x00", (b"", b'{"a":1}', bytes(3000)))
     found = await after(make, [write(run, term=2, vote="b")], [write(entries(4, 3), term=3)])
     assert (found.term, found.vote) == (3, None)
@@ -219,7 +219,7 @@ async def keeps_snapshots_that_come_in_chunks(make: StorageFactory) -> None:
 
 
 async def leaves_all_as_it_was_when_chunks_fail(make: StorageFactory) -> None:
-    """A snapshot whose maker fails in the middle is not there, and the storage goes on."""
+    """If the chunk iterator raises, no snapshot is saved and the storage stays usable."""
 
     def broken() -> Iterator[bytes]:
         yield b"begun"
@@ -250,7 +250,7 @@ async def leaves_all_as_it_was_when_chunks_fail(make: StorageFactory) -> None:
 
 
 async def keeps_snapshots_that_come_in_pieces(make: StorageFactory) -> None:
-    """They are nowhere until they are saved; those that are discarded stay nowhere."""
+    """An incoming snapshot exists only after `save`; a discarded one never does."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])

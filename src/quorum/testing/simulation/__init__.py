@@ -1,4 +1,4 @@
-"""A simulated cluster under faults, from a seed: try `quorum`, or a state machine of your own.
+"""A deterministic simulation of a cluster under faults, for `quorum` or your state machine.
 
     from quorum.testing.simulation import run
 
@@ -6,8 +6,7 @@
     assert not report.violations, report.violations[0]
 
 Every message, disk write, crash and clock is simulated, in virtual time, from one generator, so a
-seed is the whole run: what fails once fails every time. `python -m tests.simulation raft` sweeps
-seeds.
+seed reproduces the whole run. `python -m tests.simulation raft` sweeps seeds.
 """
 
 from quorum.testing.simulation.faults import Faults

@@ -1,13 +1,12 @@
-"""Clients that call the cluster and write down what they saw.
+"""Simulated clients that call the cluster and record the results.
 
-A call ends in one of three ways, and the difference is the whole point: *ok* (with a result),
-*failed* (it certainly did not happen and never will), *unknown* (it may have happened, or may yet).
-A call whose server died, or that took too long, is unknown.
+A call ends in one of three ways: *ok* (with a result), *failed* (it certainly did not happen and
+never will), *unknown* (it may have happened, or may yet). A call whose server died, or that took
+too long, is unknown.
 
-A client with a session (thesis 6.3) does not leave it there: it sends the same command again, to
-any server, until it has the result; now and then once more after that. All the same the command
-must be applied once. A session may end meanwhile; then what was not answered is unknown, and the
-client opens another.
+A client with a session (thesis 6.3) retries a command at any server until it has the result, and
+sometimes once more. The command must still be applied only once. If the session expires, the
+outcome of unanswered commands is unknown, and the client opens a new session.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ class Session:
     id: int = 0
     """0: not open."""
     sequence: int = 0
-    """Of the newest command."""
+    """The sequence number of the newest command."""
     call: Call | None = None
     """The newest command, or the request to open the session."""
 
@@ -68,24 +67,24 @@ class Call:
     """The command's number; None for a read."""
     invoked: float
     floor: Index
-    """Of a write: the highest index acknowledged to anybody when it was called. Of a read: the
-    highest index that anybody knew to be committed."""
+    """For a write, the highest index acknowledged to any client when it was called. For a read,
+    the highest commit index of any server."""
     stale: bool = False
     """A read that asked for a state of bounded age, not for the newest."""
     session: Session | None = None
-    """Where it is repeated until it is answered."""
+    """The session in which the call is retried until it is answered."""
     command: bytes = b""
-    """What is repeated; or the request to open a session."""
+    """The payload to retry: a command, or the request to open a session."""
     trying: bool = True
-    """A try is under way."""
+    """True while an attempt is in flight."""
     tried: float = Factory(lambda call: call.invoked, takes_self=True)
-    """When it began."""
+    """The start time of that attempt."""
     unsure: bool = False
-    """An earlier try may have been applied."""
+    """True if an earlier attempt may have been applied."""
     heard: Callable[[], None] | None = None
-    """Told when it has ended, if its client is not one of ours."""
+    """A callback for the end of the call, used by external clients."""
     refusal: Refuse | None = None
-    """Why it was not taken up, if that is how it ended."""
+    """The refusal, if the call was refused."""
     outcome: Outcome = Outcome.OPEN
     returned: float = float("inf")
     result: Any = None
@@ -99,16 +98,16 @@ class Call:
 
 @define
 class Client:
-    """One client, and its habits."""
+    """One client and its mix of operations."""
 
     reads: float
     """Chance that a call is a read."""
     leases: float
     """Chance that a read trusts a leader's lease, where the cluster has leases."""
     session: Session | None = None
-    """If it has one."""
+    """The client's session, if it uses one."""
     calls: list[Call] = Factory(list)
-    """The newest."""
+    """The client's most recent calls."""
 
 
 @define
@@ -134,10 +133,10 @@ class Clients:
         commit_at: Callable[[float], Index],
         age: float,
     ) -> tuple[Event, list[Call]]:
-        """A new call to this server: the event to post, and the call or calls that it makes.
+        """Start a request to this server; return the event to post and its calls.
 
-        `commit_at` tells what anybody knew to be committed so many seconds ago by the server's
-        clock; `age` is the staleness that a reader puts up with, if it does.
+        `commit_at` returns the highest commit index of a given number of seconds ago, by the
+        server's clock. `age` is the staleness that a stale read accepts.
         """
         self._tag += 1
         if self.random.random() < client.reads:
@@ -160,7 +159,7 @@ class Clients:
         return event, calls
 
     def write(self, node: NodeId, now: float, command: bytes) -> tuple[Event, Call]:
-        """A command of a client that is not ours; whoever posts the event may set `Call.heard`."""
+        """Start a write of an external client, which may set `Call.heard`."""
         self._tag += 1
         call = Call(node, self._tag, "", self._tag, now, self.acknowledged)
         self.calls.append(call)
@@ -170,7 +169,7 @@ class Clients:
     def read(
         self, node: NodeId, now: float, floor: Index, *, lease: bool, max_age: float
     ) -> tuple[Event, Call]:
-        """A read of such a client, which must see what was committed up to `floor`."""
+        """Start a read of an external client; it must see all entries up to `floor`."""
         self._tag += 1
         call = Call(node, self._tag, "", None, now, floor)
         self.calls.append(call)
@@ -178,7 +177,7 @@ class Clients:
         return ReadRequested(self._tag, lease=lease, max_age=max_age), call
 
     def ask_in(self, session: Session, node: NodeId, now: float) -> tuple[Event, list[Call]]:
-        """A call in a session: to open it, a new command, or the last one once more."""
+        """Open a session, send a new command in it, or repeat the last one."""
         self._tag += 1
         call = session.call
         if call is not None and call.outcome is Outcome.OPEN:
@@ -213,17 +212,17 @@ class Clients:
         return call
 
     def admitted(self, node: NodeId, admit: Admit) -> None:
-        """The commands of a call have their places in a log."""
+        """Record the log positions of a request's commands."""
         for index, call in enumerate(self._open.get(admit.tag, ()), admit.first):
             call.index = index
             before = self._placed.setdefault(node, {}).get(index)
             if before is not None and before[1] is not call:
-                # Its server has something else at that place now; another's log may still have it.
+                # This server replaced the entry, but another server's log may still have it.
                 self._close(before[1], Outcome.UNKNOWN, float("inf"))
             self._placed[node][index] = (admit.term, call)
 
     def refused(self, refuse: Refuse, now: float) -> None:
-        """Nothing was written, or nobody knows."""
+        """End a refused request as failed, or as unknown if it may have been written."""
         unknown = refuse.reason is Refusal.UNKNOWN
         for call in self._open.pop(refuse.tag, ()):
             call.refusal = refuse
@@ -234,7 +233,7 @@ class Clients:
             self.counts[f"refused: {refuse.reason.value}"] += 1
 
     def applied(self, node: NodeId, index: Index, term: Term, result: Any, now: float) -> None:
-        """A server applied an entry: whoever waits for this index learns its fate."""
+        """End the calls whose outcome this applied entry decides."""
         self._supersede(node, index, term, now)
         placed = self._placed.get(node, {}).pop(index, None)
         if placed is None:
@@ -253,14 +252,14 @@ class Clients:
         self._close(call, Outcome.OK, now, result)
 
     def _supersede(self, node: NodeId, index: Index, term: Term, now: float) -> None:
-        """Terms never fall along a log: behind this entry there are none of older terms."""
+        """Fail the calls of older terms after this entry, because terms never decrease."""
         placed = self._placed.get(node, {})
         for place in [place for place in placed if place > index and placed[place][0] < term]:
             self.counts["superseded"] += 1
             self._close(placed.pop(place)[1], Outcome.FAILED, now)
 
     def answered(self, tag: Tag, machine: StateMachine, applied: Index, now: float) -> None:
-        """A server says that this read may look at its machine, which stands at `applied`."""
+        """Complete a read at a server that has applied up to `applied`, and check it."""
         for call in self._open.pop(tag, ()):
             if applied < call.floor:
                 raise Violation(
@@ -271,13 +270,13 @@ class Clients:
             self._close(call, Outcome.OK, now, self.workload.read(machine, call.key))
 
     def restored(self, node: NodeId, index: Index) -> None:
-        """A snapshot jumped over these entries: what became of them is not known here."""
+        """End the calls that a restored snapshot covers, with an unknown outcome."""
         placed = self._placed.get(node, {})
         for place in [place for place in placed if place <= index]:
             self._close(placed.pop(place)[1], Outcome.UNKNOWN, float("inf"))
 
     def crashed(self, node: NodeId) -> None:
-        """A server died with everything that it had not answered."""
+        """End the pending calls of a crashed server."""
         self._placed.pop(node, None)
         for tag, calls in list(self._open.items()):
             if calls[0].node == node:
@@ -286,27 +285,27 @@ class Clients:
                     self._close(call, Outcome.UNKNOWN, float("inf"))
 
     def abandoned(self, calls: list[Call]) -> None:
-        """The client lost patience."""
+        """End a call that has timed out."""
         for call in calls:
             placed = self._placed.get(call.node, {})
             if call.index in placed and placed[call.index][1] is call:
-                del placed[call.index]  # somebody else's call may be at that place by now
+                del placed[call.index]  # another call may have this index by now
             self._open.pop(call.tag, None)
             self._close(call, Outcome.UNKNOWN, float("inf"))
 
     def placed(self, node: NodeId) -> dict[Index, tuple[Term, Call]]:
-        """What waits for the verdict of this server's log, by its place there."""
+        """Return the calls that wait for an entry of this server's log, by index."""
         return dict(self._placed.get(node, {}))
 
     def give_up(self, node: NodeId, doubtful: dict[Index, tuple[Term, Call]]) -> None:
-        """These have waited for too long since their leader was lost."""
+        """End these calls, which have timed out after the loss of their leader."""
         placed = self._placed.get(node, {})
         for index, pair in doubtful.items():
             if placed.get(index) is pair:
                 self._close(placed.pop(index)[1], Outcome.UNKNOWN, float("inf"))
 
     def history(self) -> list[Operation]:
-        """What the linearizability checker needs: failed calls did not happen."""
+        """Return the history for the linearizability checker, without the failed calls."""
         return [
             Operation(
                 call.key,

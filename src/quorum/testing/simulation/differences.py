@@ -1,4 +1,4 @@
-"""Two replicas whose states differ: after what, in what, and what to look for."""
+"""Describes how the states of two replicas differ, and the likely causes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from quorum.machine.session_requests import MAGIC, Request, parse, without_envel
 
 
 def tell(commands: Mapping[Index, Entries], index: Index, one: bytes, other: bytes) -> str:
-    """Say what two snapshots at this index differ in, and after which of the commands."""
+    """Describe the difference between two snapshots, and the last command before it."""
     place = _place(one, other)
     for at in range(index, 0, -1):
         command = commands[at].payloads[0] if at in commands else b""
@@ -52,7 +52,7 @@ def _without_sessions(snapshot: bytes) -> bytes:
 
 
 def _plain(data: bytes) -> Any:
-    """What CBOR makes of it; None if it is none."""
+    """Decode the data as CBOR; return None if it is invalid."""
     try:
         return cbor2.loads(data)
     except Exception:  # noqa: BLE001 - a machine's bytes may be anything

@@ -1,9 +1,9 @@
-"""The mix of troubles that one seed makes: drawn, not fixed, so that seeds differ in kind.
+"""The mix of faults, latencies and settings, which each seed draws at random.
 
 A run in which everything fails a little all the time explores little: a cluster under constant
 partitions never gets to the bugs that need a long healthy spell before them. So every seed draws
 which kinds of fault it has at all, how often, and how hard ("swarm testing"). It draws the
-cluster's settings as well, among them absurdly small limits: limits are where the branches are.
+cluster's settings as well, among them absurdly small limits: they exercise rare branches.
 """
 
 from __future__ import annotations
@@ -24,12 +24,13 @@ TIMED = (
     "transfer",
     "members",
 )
-"""Faults (and acts of an operator) that strike at moments; the rest are chances per message."""
+"""Faults and operator actions that happen at random times. The others have a probability per
+message."""
 
 
 @frozen(kw_only=True)
 class Faults:
-    """What may go wrong, and how often. Chances are per message, per write or per effect."""
+    """The kinds and rates of faults. Probabilities are per message, per write or per effect."""
 
     loss: float = 0.0
     """Chance that a message vanishes."""
@@ -44,7 +45,7 @@ class Faults:
     drift: float = 0.0
     """Clocks run at a rate within this fraction of true time."""
     timed: tuple[str, ...] = ()
-    """Which of `TIMED` strike at all; the more often one is named, the more often it strikes."""
+    """The enabled faults of `TIMED`. Repeating a name makes that fault more frequent."""
     interval: float = 1.0
     """Mean election timeouts between two timed faults."""
 
@@ -69,19 +70,19 @@ class Faults:
 
 @frozen(kw_only=True)
 class Pace:
-    """How fast healthy things are, in seconds; each use draws between a tenth and twice this."""
+    """Normal latencies in seconds. Each use draws between a tenth and twice the value."""
 
     network: float
     disk: float
     apply: float
     turn: float
-    """How long a server lets events gather before a step; 0 makes a step of every event."""
+    """The time for which a server batches events; 0 gives each event its own step."""
     think: float
-    """Between a client's operations."""
+    """The pause between a client's operations."""
 
     @classmethod
     def draw(cls, random: Random, patience: float) -> Pace:
-        """One seed's paces: sometimes the disk is the slow part, sometimes the machine.
+        """Draw the latencies for one seed.
 
         Raft's timing requirement (§5.6) holds for all of them: well below `patience`, the election
         timeout.

@@ -1,8 +1,8 @@
-"""What must hold after every step, with the paper's names (Figure 3), and what must hold on disk.
+"""Checks the safety properties of Figure 3, and durability, after every step.
 
 The observer knows everything at once, which no server does: every log, every disk, every term's
 leader, every commit. Checks look only at what a step changed, so they cost little and can run after
-each one. A check that fails raises `Violation`, which names the promise that was broken.
+each one. A check that fails raises `Violation`, which names the violated property.
 
     Election Safety        "at most one leader can be elected in a given term"
     Leader Append-Only     "a leader never overwrites or deletes entries in its log"
@@ -14,8 +14,8 @@ each one. A check that fails raises `Violation`, which names the promise that wa
                            machine, no other server will ever apply a different log entry for the
                            same index"
 
-The others are what these stand on: votes, terms and acknowledgements are durable before they are
-said, commits are durable on a majority, configurations overlap, reads are fresh.
+The remaining checks support these: votes, terms and acknowledgements are durable before they are
+sent, commits are durable on a majority, configurations overlap, and reads are not stale.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ ROUNDING = 1e-7
 
 
 class Violation(Exception):
-    """A promise was broken: which, and how."""
+    """A violated invariant, with its name and a description."""
 
     def __init__(self, promise: str, detail: str) -> None:
         self.promise, self.detail = promise, detail
@@ -61,14 +61,14 @@ class Violation(Exception):
 
 @define
 class View:
-    """What the observer remembers of one server's present life."""
+    """The observer's record of one server since its last start."""
 
     log: Log
     role: Role = Role.FOLLOWER
     term: Term = 0
     commit: Index = 0
     applying: Index = 0
-    """Up to here the server has ordered entries to be applied."""
+    """The last index that the server has passed to its state machine."""
     members: tuple[Index, Members] = (0, Members())
     match: dict[NodeId, Index] = field(factory=dict)
     lease_end: float = float("-inf")
@@ -77,37 +77,37 @@ class View:
 
 @define
 class Invariants:
-    """The observer. `started`, `ordered`, `stepped` and the rest are told it as they happen."""
+    """The global observer. The simulation calls its methods as events happen."""
 
     disks: Mapping[NodeId, SimulatedDisk]
     commands: Mapping[Index, Entries] = Factory(dict)
-    """Those applied anywhere, each by itself, to be named when states differ."""
+    """All applied commands by index, for messages about diverging states."""
     views: dict[NodeId, View] = Factory(dict)
     ledger: Ledger = Factory(Ledger)
     counts: Counter[str] = Factory(Counter)
-    """Interesting things that happened, so that a run in which nothing did shows."""
+    """Counts of notable events, which show how much a run has exercised."""
     committed: list[tuple[Term, Chain]] = Factory(lambda: [(0, 0)])
-    """The one true log: what anybody has ever committed, by index."""
+    """The global committed log, by index."""
     commits: list[tuple[float, Index]] = Factory(lambda: [(0.0, 0)])
-    """When (true time) anybody first knew how much to be committed."""
+    """The true time at which each commit index was first reached."""
     _leaders: dict[Term, NodeId] = Factory(dict)
     _votes: dict[tuple[NodeId, Term], NodeId] = Factory(dict)
     _terms: dict[NodeId, Term] = Factory(dict)
     """The newest durable term of each server, whatever its disk says later."""
     _tips: list[tuple[Term, Index]] = Factory(list)
-    """How far the log was committed, by the term in which it was."""
+    """The highest index that was committed in each term."""
     _results: dict[Index, Any] = Factory(dict)
     _snapshots: dict[Index, bytes] = Factory(dict)
 
     @property
     def commit(self) -> Index:
-        """The highest index that anybody knows to be committed."""
+        """The highest commit index of any server."""
         return len(self.committed) - 1
 
-    # Life and death
+    # Starts and crashes
 
     def started(self, name: NodeId) -> None:
-        """A server starts on its disk."""
+        """Check the state that a starting server has recovered."""
         recovered = self.disks[name].load()
         if recovered.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} forgot term {self._terms[name]}")
@@ -116,7 +116,7 @@ class Invariants:
             raise Violation("Vote durability", f"{name} forgot its vote for {vote}")
         log = Log.recovered(self.ledger, recovered)
         if log is None:
-            raise Violation("Log Matching", f"{name} recovered a log that nobody wrote")
+            raise Violation("Log Matching", f"{name} recovered a log that no server wrote")
         self.views[name] = View(log, term=recovered.term, members=log.members)
 
     def crashed(self, name: NodeId) -> None:
@@ -136,10 +136,10 @@ class Invariants:
                     f"{name} voted for {vote} and for {order.vote} in term {order.term}",
                 )
 
-    # What a step says
+    # Effects of a step
 
     def ordered(self, name: NodeId, effect: Effect) -> None:
-        """The server gave this order; called for each effect of a step, in order."""
+        """Check one effect; called for each effect of a step, in order."""
         match effect:
             case Send(to, message):
                 self._check_message(name, to, message)
@@ -163,7 +163,7 @@ class Invariants:
                 pass
 
     def commit_at(self, time: float) -> Index:
-        """What anybody knew to be committed at this true time."""
+        """Return the highest commit index of any server at this true time."""
         return self.commits[bisect_right(self.commits, time, key=lambda pair: pair[0]) - 1][1]
 
     def stepped(
@@ -183,7 +183,7 @@ class Invariants:
         if (statistics.members_index, statistics.members) != view.members:
             raise Violation(
                 "Configuration",
-                f"{name} goes by the one at {statistics.members_index}, its log says "
+                f"{name} uses the configuration at {statistics.members_index}, its log says "
                 f"{view.members[0]}",
             )
         if statistics.last_index != view.log.last:
@@ -207,8 +207,8 @@ class Invariants:
         if statistics.commit != view.commit:
             led = view.role is Role.LEADER and before == (Role.LEADER, view.term)
             if led:
-                # By the configuration from before the step: one that it appended is not older than
-                # what it committed.
+                # Use the configuration from before the step: a new one is appended only after the
+                # commit.
                 self._check_counted(name, view, statistics.commit, members[1])
             elif statistics.commit > self.commit and before[0] is not Role.LEADER:
                 raise Violation("Commit", f"{name} committed {statistics.commit} before a leader")
@@ -231,7 +231,7 @@ class Invariants:
         return news
 
     def snapshotted(self, name: NodeId, index: Index, data: bytes) -> None:
-        """A machine was saved."""
+        """Check a snapshot against the other servers' snapshots at the same index."""
         self.counts["snapshot taken"] += 1
         first = self._snapshots.setdefault(index, data)
         if first != data:
@@ -249,7 +249,7 @@ class Invariants:
         disk = self.disks[name]
         match message:
             case RequestVote(pre_vote=True) | VoteReply(pre_vote=True):
-                return  # a question and its answer bind nobody
+                return  # PreVote changes no durable state
             case VoteReply(term=term, granted=True) if self._votes.get((name, term)) != to:
                 raise Violation(
                     "Vote durability", f"{name} told {to} of a vote in {term} that is not on disk"
@@ -275,7 +275,7 @@ class Invariants:
             self._check_same(name, leader.log, match)
 
     def _check_same(self, name: NodeId, log: Log, index: Index) -> None:
-        """What this server has on its disk at `index` is what the leader's log has there."""
+        """Check that this server's durable entry at `index` matches the leader's."""
         expected, actual = log.at(index), self.disks[name].term_at(index)
         if expected is not None and actual is not None and expected[0] != actual:
             raise Violation(
@@ -287,7 +287,7 @@ class Invariants:
         view = self.views[name]
         log = view.log
         if order.reset is not None and not log.reset(order.reset):
-            raise Violation("Snapshot", f"{name} installed one that nobody could have taken")
+            raise Violation("Snapshot", f"{name} installed one that no server could have taken")
         entries = order.entries
         if entries is None:
             return
@@ -389,7 +389,7 @@ class Invariants:
         view.match = dict(statistics.match)
 
     def _check_commit(self, name: NodeId, view: View, commit: Index) -> None:
-        """Commit goes forward only, over entries that are there, and as everybody else's did."""
+        """Check that the commit index only advances, within the log, and agrees with others."""
         if commit < view.commit or commit > view.log.last:
             raise Violation("Commit", f"{name} moved from {view.commit} to {commit}")
         known = self.commit
@@ -400,7 +400,7 @@ class Invariants:
                 raise Violation("State Machine Safety", f"{name} committed another entry {index}")
             if index > known:
                 if index != len(self.committed):
-                    raise Violation("Commit", f"{name} committed {index} out of the blue")
+                    raise Violation("Commit", f"{name} committed {index} unexpectedly")
                 self.committed.append(entry)
         view.commit = commit
         if commit > known:

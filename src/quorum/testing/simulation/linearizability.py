@@ -1,8 +1,8 @@
-"""Whether some order of the operations explains what every client saw.
+"""A linearizability checker for client histories.
 
-The question is Herlihy and Wing's: each operation must seem to happen at one moment between its
-call and its return. The search is Wing and Gong's with Lowe's memory: pick an operation that no
-pending one must precede, apply it to the model, go on; remember every (set of operations done,
+The definition is Herlihy and Wing's: each operation must seem to happen at one moment between its
+call and its return. The search is Wing and Gong's with Lowe's memoization: pick an operation that
+no pending one must precede, apply it to the model, go on; remember every (set of operations done,
 state) that led nowhere. An operation whose outcome is unknown may happen at any time after its
 call, or never.
 
@@ -23,7 +23,7 @@ Values: TypeAlias = tuple[Hashable, ...]
 """A state, e.g. the values of a list."""
 
 STATES_MAX = 100_000
-"""States looked at before the search gives up; a sane history needs about one an operation."""
+"""The search limit in states. A typical history needs about one state per operation."""
 
 
 class TooHard(Exception):
@@ -31,20 +31,20 @@ class TooHard(Exception):
 
 
 class Timed(Protocol):
-    """What a client did, as the search sees it."""
+    """The interface of an operation in a history."""
 
     @property
     def invoked(self) -> float:
-        """When it was called."""
+        """The time of the call."""
         ...
 
     @property
     def returned(self) -> float:
-        """When it was answered; infinite when the outcome is unknown."""
+        """The time of the return; infinite if the outcome is unknown."""
         ...
 
     def after(self, state: Values) -> Values | None:
-        """The state that it leaves behind; None if it cannot have seen what it saw in this one."""
+        """Return the state after this operation, or None if its result is impossible here."""
         ...
 
 
@@ -79,7 +79,7 @@ class _Call:
 
 
 def unexplained(history: Iterable[Operation]) -> str | None:
-    """The name of a list whose history nothing explains; None if all is linearizable.
+    """Return the name of a list whose history is not linearizable, or None.
 
     Raise `TooHard` if a history has too much concurrency to decide.
     """
@@ -90,9 +90,9 @@ def unexplained(history: Iterable[Operation]) -> str | None:
 
 
 def linearizable(history: Iterable[Operation]) -> bool:
-    """Whether some order explains the operations on one list."""
+    """Return True if the operations on one list are linearizable."""
     everything = list(history)
-    # An append of unknown outcome that nobody ever saw need not have happened.
+    # An append of unknown outcome that no client saw need not have happened.
     visible = {value for each in everything for value in each.seen or ()}
     return explained(
         [each for each in everything if each.seen is not None or each.value in visible], ()
@@ -100,7 +100,7 @@ def linearizable(history: Iterable[Operation]) -> bool:
 
 
 def explained(operations: Sequence[Timed], state: Values) -> bool:
-    """Whether some order of these, from this state on, has everybody see what they saw."""
+    """Return True if the operations are linearizable, starting from this state."""
     known = sum(1 << place for place, each in enumerate(operations) if each.returned < inf)
     head = _timeline(operations)
     done = 0

@@ -1,6 +1,6 @@
-"""The observer's copy of a server's log, built from what the server told its disk to write.
+"""The observer's copy of a server's log, built from the server's `Persist` effects.
 
-A server says every change of its log in a `Persist`, so an observer can follow the log without
+A server reports every change of its log in a `Persist`, so an observer can follow the log without
 looking into the server. Each entry gets a hash that chains it to all entries before it: two logs
 are equal up to an index exactly when their hashes there are, which makes Log Matching a lookup.
 """
@@ -41,7 +41,7 @@ class Log:
 
     @classmethod
     def recovered(cls, ledger: Ledger, recovered: Recovered) -> Log | None:
-        """The log that a disk gave back; None if no server ever wrote such a beginning."""
+        """Build the log from recovered state; return None if no server wrote its base entry."""
         entries, mark = recovered.entries, recovered.mark
         chain = ledger.chains.get((entries.first - 1, recovered.base_term))
         if chain is None or ledger.chains.get((mark.index, mark.term)) is None:
@@ -58,7 +58,7 @@ class Log:
 
     @property
     def newest(self) -> tuple[Term, Index]:
-        """Term and index of the last entry: whoever has the higher pair is more up to date."""
+        """The term and index of the last entry. The higher pair is more up to date."""
         return (self.terms[-1] if self.terms else self.base[0]), self.last
 
     @property
@@ -74,7 +74,7 @@ class Log:
         return self.base if place == -1 else None
 
     def reset(self, mark: SnapshotMark) -> bool:
-        """Start over after a snapshot; False if nobody ever wrote the entry that it ends with."""
+        """Reset the log to a snapshot; return False if no server wrote its last entry."""
         chain = self.ledger.chains.get((mark.index, mark.term))
         if chain is None:
             return False
@@ -87,8 +87,8 @@ class Log:
     def write(self, entries: Entries) -> Index | None:
         """Replace everything from `entries.first` on; return the index of a mismatch, if any.
 
-        A mismatch is an entry that another server has with the same index and term, but with
-        other contents or after another past.
+        A mismatch is an entry that another server has with the same index and term, but with other
+        contents or other preceding entries.
         """
         place = entries.first - self.first
         assert 0 <= place <= len(self.terms), "a log has no gap"

@@ -1,7 +1,7 @@
-"""What runs on the simulated cluster: the default machine, and the workload that feeds it.
+"""The simulation's default state machine and its workload.
 
-`Lists` keeps lists to which values are appended. Values are unique, so a list that somebody reads
-tells the order of all writes before it: the best evidence a client can have (a plain register
+`Lists` keeps lists to which values are appended. Values are unique, so a list that a client reads
+shows the order of all writes before it: the best evidence a client can have (a plain register
 forgets all writes but the last).
 """
 
@@ -56,7 +56,7 @@ class Workload:
     machine: Callable[[], StateMachine]
     """Makes an empty machine; called for every (re)start of a server."""
     command: Callable[[Random], bytes]
-    """Draws a command; all chance must come from the generator that it is given."""
+    """Draws a command; all randomness must come from the generator that it is given."""
 
     def write(self, random: Random, unique: int) -> tuple[str, bytes]:
         """A command, and the name of the part of the state that it is about."""
@@ -64,7 +64,7 @@ class Workload:
         return "", self.command(random)
 
     def read(self, machine: StateMachine, key: str) -> Any:
-        """What a reader sees; None when only the freshness of reads is checked."""
+        """Return the result of a read; None if only the freshness of reads is checked."""
         del machine, key
 
     def repeats(self, command: bytes, result: Any) -> bool:
@@ -73,10 +73,10 @@ class Workload:
         return False
 
     def check(self, machine: StateMachine) -> None:
-        """Look at a replica that has just applied a run, or restored a snapshot."""
+        """Check a replica that has just applied a run, or restored a snapshot."""
 
     def judge(self, machines: Sequence[StateMachine]) -> None:
-        """Look at the replicas that are whole when all is over; they have applied the same."""
+        """Check the healthy replicas at the end of a run; all have applied the same entries."""
 
 
 class ListsWorkload(Workload):
@@ -93,7 +93,7 @@ class ListsWorkload(Workload):
 
     @classmethod
     def draw(cls, random: Random) -> ListsWorkload:
-        """One seed's limits: few sessions are remembered, and not for long, so that they end."""
+        """Draw small session limits for one seed, so that sessions expire and are evicted."""
         return cls(
             sessions_max=random.choice((1, 2, 100)),
             window_max=random.choice((1, 4)),

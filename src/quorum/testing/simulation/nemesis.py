@@ -1,7 +1,7 @@
-"""Who breaks things at moments: crashes, pauses, partitions, slow disks, and a restless operator.
+"""Fault injection: crashes, pauses, partitions, slow disks and random operator actions.
 
-And who makes them whole again: `freeze` picks a minority that stays as broken as it is, so that
-what is left must make progress without it.
+`freeze` ends the faults. It leaves a minority broken, so the other servers must make progress
+without it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from quorum.testing.simulation.world import World
 
 @define
 class Nemesis:
-    """Strikes at random moments until it is told to stop."""
+    """Injects faults at random times until it is stopped."""
 
     world: World
     active: bool = True
@@ -31,7 +31,7 @@ class Nemesis:
     """The operator's tags are negative: the clients' count up from 1."""
 
     def begin(self) -> None:
-        """Strike for the first time after a while."""
+        """Schedule the first fault."""
         if self.world.faults.timed:
             self._later()
 
@@ -94,14 +94,14 @@ class Nemesis:
             self.world.trace.note(self.world.now, "", "network heals", cuts=())
 
     def _leader(self) -> Node:
-        """Who is believed to lead; now and then, anybody."""
+        """Return the presumed leader, or occasionally a random server."""
         world = self.world
         if world.leader is None or world.random.random() < 0.1:
             return world.nodes[world.random.choice(list(world.nodes))]
         return world.nodes[world.leader]
 
     def _members(self) -> Members:
-        """A configuration out of the blue: any voters, any learners, who may be joining."""
+        """Return a random configuration of voters, learners and joining learners."""
         names = list(self.world.nodes)
         self.world.random.shuffle(names)
         voters = self.world.random.randint(1, len(names))
@@ -113,10 +113,10 @@ class Nemesis:
             joining=tuple(names[voters:joining]),
         )
 
-    # Making whole
+    # Repair
 
     def freeze(self) -> list[Node]:
-        """Stop everything that breaks things; repair all but a minority; return who is whole."""
+        """Stop injecting faults, repair all but a minority, and return the healthy servers."""
         world = self.world
         self.active = False
         self._partition += 1
@@ -145,10 +145,10 @@ class Nemesis:
         return whole
 
     def _electable(self, names: set[NodeId]) -> bool:
-        """Whether one of these has a majority, by its own configuration, that lacks nothing of it.
+        """Return True if one of these servers can win an election with only their votes.
 
-        The newest log may be that of a server which is no voter by it, but whose vote the others
-        need: then nobody can be elected until somebody else is back.
+        The server with the newest log may be a non-voter in its own configuration, while the others
+        need its vote. Then no election succeeds until another server returns.
         """
         logs = {name: self._log(self.world.nodes[name]) for name in sorted(names)}
         return any(
@@ -158,15 +158,15 @@ class Nemesis:
         )
 
     def _log(self, node: Node) -> Log:
-        """What a server has, or will have when it starts."""
+        """Return a server's log, or the log that it will recover when it starts."""
         observer = self.world.observer
         log = None if node.up else Log.recovered(observer.ledger, node.disk.load())
         return log or observer.views[node.id].log
 
     def _configurations(self) -> list[Members]:
-        """All that may still be in force somewhere: in a log, and not known to be replaced.
+        """Return all configurations that some server may still use.
 
-        Also those that come of themselves, when some of the joining learners are made voters.
+        This includes those that result from promoting joining learners.
         """
         observer = self.world.observer
         found: list[Members] = []

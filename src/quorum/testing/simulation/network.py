@@ -19,7 +19,7 @@ from quorum.testing.simulation.faults import Faults
 
 @define
 class Network:
-    """Who can reach whom, and how badly."""
+    """The connectivity, latency and faults of all links."""
 
     random: Random
     latency: float
@@ -92,12 +92,12 @@ class Network:
             case "isolate":
                 self.isolate(names[:1], everyone)
             case "one way":
-                # The first hears all and is heard by none, or the other way round.
+                # The first server can only receive, or only send.
                 inward = self.random.random() < 0.5
                 for other in names[1:]:
                     self.cut(*((other, names[0]) if inward else (names[0], other)))
             case "bridge":
-                # Two halves that only one server sees both of.
+                # Two halves, and one server that reaches both.
                 self.isolate(names[1 : 1 + half], names[1:])
             case "link":
                 self.isolate(names[:1], names[:2])

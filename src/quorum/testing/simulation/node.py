@@ -16,7 +16,7 @@ from quorum.machine.state_machine import StateMachine
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
 
 Task: TypeAlias = Apply | Snapshot | tuple[Restore, bytes]
-"""What the machine has to do, in order; a `Restore` with the snapshot's bytes."""
+"""An effect that is queued for the state machine; a `Restore` comes with the snapshot's bytes."""
 
 
 @define(eq=False, kw_only=True)
@@ -31,7 +31,7 @@ class Node:
     """Seconds of its clock in a true second."""
     offset: float = 0.0
     life: int = 0
-    """Counts starts: what was meant for an earlier life does not reach this one."""
+    """Counts starts, so that events scheduled before a crash can be dropped."""
     core: Raft | None = None
     """None while it is down."""
     mail: list[Event] = field(factory=list)
@@ -54,7 +54,7 @@ class Node:
         return self.core is not None
 
     def local(self, now: float) -> float:
-        """What its clock shows at this true time."""
+        """Return the server's local time at this true time."""
         return self.offset + self.rate * now
 
     def true_time(self, local: float) -> float:

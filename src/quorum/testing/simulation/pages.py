@@ -1,4 +1,4 @@
-"""A traced run on disk: as text, as lanes along time, and as a film."""
+"""Writes a traced run to disk as text, as a timeline and as an animation."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
         nargs="?",
         const=".",
         metavar="DIR",
-        help="write what happened into DIR (default: here) for each seed that broke a promise; for "
-        "a lone seed in any case: seed-N.txt to read, seed-N.html to study, seed-N-play.html to "
-        "watch",
+        help="write what happened into DIR (default: here) for each seed that has a violation, "
+        "and always for a single seed: seed-N.txt to read, seed-N.html to study, "
+        "seed-N-play.html to watch",
     )
     parser.add_argument(
         "--last",
@@ -29,7 +29,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def write(directory: Path, report: Report, steps: int) -> None:
-    """Write a traced run of one seed; of the lanes only the last steps (0: all)."""
+    """Write the trace of one seed. The timeline has only the last steps (0: all)."""
     (seed,) = report.digests
     name = directory / f"seed-{seed}"
     title, subtitle = f"seed {seed}: no promise was broken", ""

@@ -1,7 +1,7 @@
-"""A run as a film: a page that plays it, step by step, and says what happens.
+"""Renders a run as an HTML animation with a caption for each step.
 
 The page is one HTML file without any outside resource: `player.html`, with the run in it as JSON.
-The run is cut into frames, one for each step of a server and each trouble. A message leaves in the
+The run is cut into frames, one for each step of a server and each fault. A message leaves in the
 frame in which it was sent, and arrives in the one in which its receiver acts on it.
 """
 
@@ -15,7 +15,7 @@ from string import Template
 from typing import Any
 
 from quorum.core.messages import NodeId
-from quorum.testing.simulation.story import trouble
+from quorum.testing.simulation.story import describe_fault
 from quorum.testing.simulation.timeline import embedded
 from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Scene
 
@@ -42,7 +42,7 @@ def page(records: Sequence[Record], *, title: str, subtitle: str = "") -> str:
 
 
 def _is_shown(record: Record) -> bool:
-    """Whether it is a frame; a start is told by its scene."""
+    """Return True if the record gets its own frame. A start is shown by its scene."""
     return isinstance(record, Scene | Remark) or (
         isinstance(record, Note) and record.text != "starts"
     )
@@ -72,7 +72,9 @@ def _frame(record: Record) -> dict[str, Any]:
                 "what": what,
                 "until": record.until,
                 "cuts": record.cuts,
-                "told": trouble(record.node, record.text, (record.until or 0.0) - record.time),
+                "told": describe_fault(
+                    record.node, record.text, (record.until or 0.0) - record.time
+                ),
                 "weight": 2,
             }
         case Remark(time, client, text):

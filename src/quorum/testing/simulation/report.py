@@ -1,6 +1,6 @@
-"""What a run or a sweep found, and what it did to find it.
+"""The violations and coverage counters of one or more runs.
 
-A run in which nothing happened must not look like one in which nothing went wrong.
+The counters distinguish a run that passed from one that exercised nothing.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from quorum.testing.simulation.trace import Record
 
 @define
 class Finding:
-    """A broken promise, and how to see it again."""
+    """A violation, and the command that reproduces it."""
 
     seed: int
     step: int
@@ -42,7 +42,7 @@ class Report:
     steps: int = 0
     """Calls of `Raft.step`."""
     inputs: int = 0
-    """What they were told: messages, writes that are durable, what clients want."""
+    """The number of events passed to these calls."""
     commits: int = 0
     operations: Counter[str] = field(factory=Counter)
     """Clients' calls, by kind and outcome."""
@@ -60,7 +60,7 @@ class Report:
     """The events of a traced run in order; `timeline` formats them."""
 
     def add(self, other: Report) -> None:
-        """Take in another run."""
+        """Add the results of another run."""
         self.seeds += other.seeds
         self.steps += other.steps
         self.inputs += other.inputs
@@ -75,7 +75,7 @@ class Report:
         self.timeline.extend(other.timeline)
 
     def as_dict(self, *, seconds: float) -> dict[str, Any]:
-        """For JSON; `seconds` is what the run took by the wall clock."""
+        """Return the report for JSON output; `seconds` is the run's wall-clock time."""
         return {
             "seeds": self.seeds,
             "steps": self.steps,
@@ -101,7 +101,7 @@ class Report:
         }
 
     def as_text(self, *, seconds: float) -> str:
-        """For people."""
+        """Return the report as human-readable text."""
 
         def line(title: str, counts: Counter[str]) -> str:
             inner = ", ".join(f"{name} {count}" for name, count in sorted(counts.items()) if count)

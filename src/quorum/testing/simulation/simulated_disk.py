@@ -1,9 +1,9 @@
 """A disk that is slow, batches its writes, and loses at a crash what it had not synced.
 
-Two states matter. The *durable* one survives a crash for certain: term, vote, the log as columns,
-and snapshots. The *queue* holds orders on their way: at a crash any prefix of them may have reached
-the platter, and a torn last order counts as not written (a journal's checksum drops it). Orders are
-carried out in the order given, all that wait together as one write.
+The *durable* state survives a crash: term, vote, log and snapshots. The *queue* holds pending
+operations. At a crash any prefix of them may have reached the disk; a torn write counts as not
+written, because a journal's checksum drops it. Queued operations are performed in order, as one
+write.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from quorum.core.messages import Entries, Index, Members, NodeId, SnapshotMark, 
 
 @frozen
 class Save:
-    """Keep a snapshot beside the log; it comes into force by a reset or a trim."""
+    """An operation that saves a snapshot. A later reset or trim makes it current."""
 
     mark: SnapshotMark
     data: bytes
     sender: NodeId | None = None
-    """Who sent it and for which term and round; None if it is a snapshot of our own machine."""
+    """The sender of a received snapshot; None for a local one."""
     term: Term = 0
     round: int = 0
 
@@ -35,7 +35,7 @@ Order: TypeAlias = Persist | Save | Trim
 
 @define
 class SimulatedDisk:
-    """One server's durable state, and the orders on their way to it."""
+    """One server's durable state and its pending writes."""
 
     term: Term = 0
     vote: NodeId | None = None
@@ -45,7 +45,7 @@ class SimulatedDisk:
     snapshots: dict[Index, tuple[SnapshotMark, bytes]] = Factory(dict)
     queue: list[Order] = Factory(list)
     writing: int = 0
-    """How many orders at the head of the queue the write under way carries."""
+    """The number of queued operations in the current write."""
     _terms: list[Term] = Factory(list)
     _stamps: list[int] = Factory(list)
     _kinds: bytearray = Factory(bytearray)
@@ -95,7 +95,7 @@ class SimulatedDisk:
         return survivors
 
     def load(self) -> Recovered:
-        """What a server that starts on this disk remembers."""
+        """Return the state that a server recovers from this disk."""
         return Recovered(
             term=self.term,
             vote=self.vote,
@@ -115,7 +115,7 @@ class SimulatedDisk:
             case Persist():
                 self.term, self.vote = order.term, order.vote
                 if order.reset is not None:
-                    self._put_in_force(order.reset)
+                    self._make_current(order.reset)
                     self._keep_from(order.reset.index + 1, order.reset.term, keep=False)
                 if order.entries is not None:
                     self._write(order.entries)
@@ -123,11 +123,11 @@ class SimulatedDisk:
                 self.snapshots[order.mark.index] = (order.mark, order.data)
             case Trim():
                 if order.mark.index >= self.mark.index:
-                    self._put_in_force(order.mark)
+                    self._make_current(order.mark)
                 if order.first >= self.first:
                     self._keep_from(order.first, order.base_term, keep=True)
 
-    def _put_in_force(self, mark: SnapshotMark) -> None:
+    def _make_current(self, mark: SnapshotMark) -> None:
         assert mark.index in self.snapshots, "a snapshot is saved before it comes into force"
         self.mark = mark
         for index in [index for index in self.snapshots if index < mark.index]:

@@ -1,7 +1,7 @@
-"""A run told in plain words, for people who watch it, and perhaps learn Raft by that.
+"""Plain-English captions for the animation of a run.
 
-One sentence for each step of a server: the most important thing that it did. What only keeps the
-cluster going is told, too, but marked as routine, so that a player may hurry over it.
+Each step of a server gets one sentence about its most important action. Routine steps such as
+heartbeats are marked, so that the player can skip them.
 """
 
 from __future__ import annotations
@@ -47,20 +47,20 @@ PAYLOAD_MAX = 24
 
 
 @frozen
-class Told:
-    """A sentence, and what it weighs: from routine (0) to who leads now (3)."""
+class Caption:
+    """A caption and its importance, from routine (0) to a change of leader (3)."""
 
     text: str
     weight: int = 1
 
 
-QUIET = Told("", 0)
+QUIET = Caption("", 0)
 
 
 def tell(
     before: Statistics | None, now: Statistics, events: Sequence[Event], effects: Sequence[Effect]
-) -> Told:
-    """What a server did in a step, in one sentence."""
+) -> Caption:
+    """Describe a server's step in one sentence."""
     name = now.id
     told = [
         *(_ordered(name, now, events, effect) for effect in effects),
@@ -71,91 +71,95 @@ def tell(
     return max(told, key=lambda one: one.weight if one.text else -1, default=QUIET)
 
 
-def _ordered(name: str, now: Statistics, events: Sequence[Event], effect: Effect) -> Told:
+def _ordered(name: str, now: Statistics, events: Sequence[Event], effect: Effect) -> Caption:
     match effect:
         case Announce(role=Role.LEADER, term=term):
-            return Told(f"A majority has voted for {name}: it leads term {term}.", 3)
+            return Caption(f"A majority has voted for {name}: it leads term {term}.", 3)
         case Announce(role=Role.CANDIDATE, term=term, because=because):
             why = f" ({because})" if because else ""
-            return Told(f"{name} begins term {term} and stands for election{why}.", 2)
+            return Caption(f"{name} begins term {term} and stands for election{why}.", 2)
         case Announce(term=term, leader=str(leader)):
-            return Told(f"{name} follows {leader}, the leader of term {term}.", 1)
+            return Caption(f"{name} follows {leader}, the leader of term {term}.", 1)
         case Announce(term=term, because=because) if because:
-            return Told(f"{name} is in term {term} now: {because}.", 1)
+            return Caption(f"{name} is in term {term} now: {because}.", 1)
         case Restore(mark):
-            return Told(f"{name} takes over a snapshot of everything up to entry {mark.index}.", 2)
+            return Caption(
+                f"{name} takes over a snapshot of everything up to entry {mark.index}.", 2
+            )
         case Snapshot(mark):
-            return Told(f"{name} takes a snapshot at entry {mark.index}, to forget old entries.", 1)
+            return Caption(
+                f"{name} takes a snapshot at entry {mark.index}, to forget old entries.", 1
+            )
         case SendSnapshot(to, mark=mark):
-            return Told(f"{to} is far behind: {name} sends it a snapshot up to {mark.index}.", 2)
+            return Caption(f"{to} is far behind: {name} sends it a snapshot up to {mark.index}.", 2)
         case Persist(entries=Entries() as entries) if len(entries):
             return _written(name, now, events, entries)
         case Send(to, message):
             return _sent(name, to, message)
         case Refuse(reason=reason):
-            return Told(f"{name} turns a client away: {reason.value}.", 0)
+            return Caption(f"{name} turns a client away: {reason.value}.", 0)
         case Answer():
-            return Told(f"{name} is up to date and answers a read.", 1)
+            return Caption(f"{name} is up to date and answers a read.", 1)
         case _:
             return QUIET
 
 
-def _resigned(name: str, now: Statistics, before: Statistics | None) -> Told:
+def _resigned(name: str, now: Statistics, before: Statistics | None) -> Caption:
     if before is None or before.role is not Role.LEADER or now.role is Role.LEADER:
         return QUIET
     because = "no majority answers it" if now.term == before.term else "there is a newer term"
-    return Told(f"{name} leads no more: {because}.", 2)
+    return Caption(f"{name} leads no more: {because}.", 2)
 
 
-def _written(name: str, now: Statistics, events: Sequence[Event], entries: Entries) -> Told:
+def _written(name: str, now: Statistics, events: Sequence[Event], entries: Entries) -> Caption:
     which = span(entries.first, entries.last)
     if now.role is not Role.LEADER:
-        return Told(f"{name} writes {which} to its log, as {now.leader} has it.", 1)
+        return Caption(f"{name} writes {which} to its log, as {now.leader} has it.", 1)
     if any(isinstance(event, Proposed) for event in events):
         asked = f" for {_content(Kind.COMMAND, entries.payloads[0])}" if len(entries) == 1 else ""
-        return Told(f"A client asks {name}{asked}. It writes {which} and tells the others.", 1)
-    return Told(f"{name} writes {which} and tells the others.", 1)
+        return Caption(f"A client asks {name}{asked}. It writes {which} and tells the others.", 1)
+    return Caption(f"{name} writes {which} and tells the others.", 1)
 
 
-def _sent(name: str, to: str, message: Message) -> Told:
+def _sent(name: str, to: str, message: Message) -> Caption:
     match message:
         case RequestVote(pre_vote=True):
-            return Told(f"{name} hears no leader, and asks whether it would be elected.", 1)
+            return Caption(f"{name} hears no leader, and asks whether it would be elected.", 1)
         case RequestVote(term=term):
-            return Told(f"{name} asks the others for their votes in term {term}.", 1)
+            return Caption(f"{name} asks the others for their votes in term {term}.", 1)
         case VoteReply(pre_vote=True, granted=granted):
-            return Told(f"{name} {'would' if granted else 'would not'} vote for {to}.", 1)
+            return Caption(f"{name} {'would' if granted else 'would not'} vote for {to}.", 1)
         case VoteReply(term=term, granted=granted):
-            return Told(
+            return Caption(
                 f"{name} {'votes' if granted else 'does not vote'} for {to} in term {term}.", 1
             )
         case AppendReply(match=None):
-            return Told(f"{name} lacks entries before these: {to} must go back.", 1)
+            return Caption(f"{name} lacks entries before these: {to} must go back.", 1)
         case AppendReply(match=match) if match:
-            return Told(f"{name} has everything up to entry {match} on its disk.", 0)
+            return Caption(f"{name} has everything up to entry {match} on its disk.", 0)
         case AppendEntries(entries=entries) if not len(entries):
-            return Told(f"{name} tells the others that it still leads.", 0)
+            return Caption(f"{name} tells the others that it still leads.", 0)
         case TimeoutNow():
-            return Told(f"{name} hands its leadership over to {to}.", 2)
+            return Caption(f"{name} hands its leadership over to {to}.", 2)
         case _:
             return QUIET
 
 
-def _committed(name: str, now: Statistics, commit: Index) -> Told:
+def _committed(name: str, now: Statistics, commit: Index) -> Caption:
     if now.commit <= commit:
         return QUIET
     which = span(commit + 1, now.commit)
     if now.role is Role.LEADER:
-        return Told(f"A majority has {which} on disk. {name} commits: nothing can undo it.", 2)
-    return Told(
+        return Caption(f"A majority has {which} on disk. {name} commits: nothing can undo it.", 2)
+    return Caption(
         f"{name} hears that {which} {'is' if now.commit == commit + 1 else 'are'} committed."
     )
 
 
-def _heard(name: str, event: Event) -> Told:
+def _heard(name: str, event: Event) -> Caption:
     match event:
         case Received(sender=sender):
-            return Told(f"{name} hears from {sender}.", 0)
+            return Caption(f"{name} hears from {sender}.", 0)
         case _:
             return QUIET
 
@@ -165,7 +169,7 @@ SESSION = {
     Request.KEEP_ALIVE: "I am here",
     Request.CLOSE: "farewell",
 }
-"""What clients with sessions say besides their commands."""
+"""Labels for session requests other than commands."""
 
 SHAPES = {
     "split": "it falls into two parts",
@@ -177,8 +181,8 @@ SHAPES = {
 }
 
 
-def trouble(name: str, text: str, seconds: float) -> str:
-    """What befell a server or the network, from a note of the trace."""
+def describe_fault(name: str, text: str, seconds: float) -> str:
+    """Describe a fault of a server or of the network, from a note in the trace."""
     match text.partition(" ")[0]:
         case "partition:":
             shape = text.removeprefix("partition: ")
@@ -205,7 +209,7 @@ def span(first: Index, last: Index) -> str:
 
 
 def label(message: Message) -> tuple[str, str]:
-    """A message's kind, and what is written on it."""
+    """Return a message's kind and its label."""
     match message:
         case RequestVote(pre_vote=pre_vote):
             return "vote", "would you?" if pre_vote else "vote?"
@@ -233,7 +237,7 @@ def label(message: Message) -> tuple[str, str]:
 
 
 def cells(entries: Entries) -> tuple[tuple[int, str], ...]:
-    """Each entry's term, and what it says."""
+    """Return the term and a short description of each entry."""
     return tuple(
         (term, _content(Kind(kind), payload))
         for term, kind, payload in zip(entries.terms, entries.kinds, entries.payloads, strict=True)

@@ -1,8 +1,8 @@
-"""A run for people: the records of a trace as lines of text, and as a page to look at.
+"""Renders a trace as text and as an HTML timeline.
 
 The page is one HTML file without any outside resource: `timeline.html`, with the records in it as
-JSON. What a script needs the whole run for is worked out here: who was what in which term, and how
-long a trouble lasted. So a page of the last few hundred steps still knows how they began.
+JSON. Roles, terms and the durations of faults are computed here from the whole run, so they are
+correct even if the page shows only the last steps.
 
 Nothing in a page depends on anything but the records: equal runs give equal bytes.
 """
@@ -23,12 +23,12 @@ from quorum.core.messages import NodeId, Term
 from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Step
 
 STEPS = 400
-"""Steps in a page, unless told otherwise: the last ones."""
+"""The default number of final steps that a page shows."""
 
 
 @define
-class Spell:
-    """A server was the same for a while: down, or in this role and term."""
+class RolePeriod:
+    """A period in which a server was down, or had one role and term."""
 
     node: NodeId
     begin: float
@@ -38,7 +38,7 @@ class Spell:
 
 
 def text(records: Iterable[Record]) -> Iterator[str]:
-    """One line for each thing that happened, in order: `<` is what came, `>` what was ordered."""
+    """Yield one line per record; `<` marks events and `>` marks effects."""
     for record in records:
         where = f"{record.time:10.4f}  {record.node:<3}"
         match record:
@@ -58,15 +58,15 @@ def text(records: Iterable[Record]) -> Iterator[str]:
 
 
 def newest(records: Sequence[Record], steps: int) -> Sequence[Record]:
-    """The last so many steps, and all that happened from the first of them on; 0: everything."""
+    """Return the records of the given number of final steps; 0 returns all."""
     places = [place for place, record in enumerate(records) if isinstance(record, Step)]
     return records[places[-steps] :] if 0 < steps < len(places) else records
 
 
-def spells(records: Iterable[Record]) -> list[Spell]:
-    """What each server was, from the beginning to the end, without gaps once it has been seen."""
-    found: list[Spell] = []
-    current: dict[NodeId, Spell] = {}
+def spells(records: Iterable[Record]) -> list[RolePeriod]:
+    """Return the consecutive periods of each server's role and term."""
+    found: list[RolePeriod] = []
+    current: dict[NodeId, RolePeriod] = {}
     now = 0.0
     for record in records:
         now = record.time
@@ -84,7 +84,7 @@ def spells(records: Iterable[Record]) -> list[Spell]:
         if before is None or (before.state, before.term) != (state, term):
             if before is not None:
                 before.end = now
-            current[record.node] = Spell(record.node, now, now, state, term)
+            current[record.node] = RolePeriod(record.node, now, now, state, term)
             found.append(current[record.node])
     for spell in current.values():
         spell.end = now
@@ -92,7 +92,7 @@ def spells(records: Iterable[Record]) -> list[Spell]:
 
 
 def bands(records: Sequence[Record]) -> list[Note]:
-    """What lasted: pauses, slow disks, and partitions until the next word about the network."""
+    """Return the faults that have a duration: pauses, slow disks and partitions."""
     found: list[Note] = []
     partition: Note | None = None
     for record in records:
@@ -136,7 +136,7 @@ def page(records: Sequence[Record], *, title: str, subtitle: str = "", steps: in
 
 
 def _drawn_spells(records: Sequence[Record], first: float) -> list[dict[str, Any]]:
-    """Those that reach into the window; `elected` marks the beginning of a leadership."""
+    """Return the periods in the window; `elected` marks the start of a leadership."""
     drawn = []
     for spell in spells(records):
         if spell.end >= first:

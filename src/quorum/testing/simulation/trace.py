@@ -1,9 +1,8 @@
-"""What happened: as a hash, by which two runs are the same run, and as records to read.
+"""Records a run, as a hash for comparing runs and optionally as a list of records.
 
-The records are one list, in the order in which things happened: what each server heard and ordered
-(`Step`), what it has and is then (`Scene`), each message on its way (`Flight`), what befell servers
-and network (`Note`), and what clients say of it (`Remark`). `timeline` and `player` make text and
-pages of them.
+The records are in chronological order: a server's events and effects (`Step`), its resulting state
+(`Scene`), messages (`Flight`), faults (`Note`) and client operations (`Remark`). `timeline` and
+`player` render them.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from quorum.testing.simulation import story
 
 @frozen
 class Step:
-    """A server took these events (none: its deadline came) and gave these orders."""
+    """The events and effects of one step. A step without events was caused by a timer."""
 
     time: float
     node: NodeId
@@ -37,7 +36,7 @@ class Step:
 
 @frozen
 class Scene:
-    """What a server is after a step, or after it has started, and the story of it."""
+    """A server's state after a step or a start, with its caption."""
 
     time: float
     node: NodeId
@@ -49,13 +48,13 @@ class Scene:
     """Up to here its log is on its disk."""
     first: Index
     """The first entry that it still has."""
-    told: story.Told
+    told: story.Caption
     log: tuple[Index, tuple[tuple[Term, str], ...]] | None = None
     """From this index on its log has these entries now, a term and a text each; None: as before."""
 
 
 class Fate(Enum):
-    """What became of a message."""
+    """The delivery status of a message."""
 
     UNDER_WAY = "under way"
     ARRIVED = "arrived"
@@ -76,26 +75,26 @@ class Flight:
     fate: Fate
     kind: str = "other"
     label: str = ""
-    """What is written on it where there is little room."""
+    """A short label for diagrams."""
 
 
 @frozen
 class Note:
-    """Something befell a server, or (no name) everybody."""
+    """A fault of one server or, without a name, of the whole cluster."""
 
     time: float
     node: NodeId
     text: str
     """Its first word says what kind of thing it is."""
     until: float | None = None
-    """When it is over, if that is known beforehand."""
+    """The end time, if it is known in advance."""
     cuts: tuple[tuple[NodeId, NodeId], ...] | None = None
     """The links that carry nothing from now on; None: as before."""
 
 
 @frozen
 class Remark:
-    """What a client did or saw, in its own words."""
+    """A client's description of one of its operations."""
 
     time: float
     node: NodeId
@@ -123,7 +122,7 @@ class Trace:
         events: Sequence[Event],
         effects: Sequence[Effect],
     ) -> None:
-        """A server took these events and gave these orders."""
+        """Record the events and effects of a step."""
         self._hash.update(f"{now!r}{statistics.id}{events}{effects}".encode())
         if self.keep:
             self.records.append(
@@ -145,13 +144,13 @@ class Trace:
         """A server has started, with these entries on its disk."""
         self.note(now, statistics.id, "starts")
         if self.keep:
-            told = story.Told(f"{statistics.id} starts, with what is on its disk.")
+            told = story.Caption(f"{statistics.id} starts, with what is on its disk.")
             self._show(now, statistics, told, [Persist(0, 0, None, entries)])
 
     def _show(
-        self, now: float, seen: Statistics, told: story.Told, orders: Sequence[Persist]
+        self, now: float, seen: Statistics, told: story.Caption, orders: Sequence[Persist]
     ) -> None:
-        """Note what a server is now; `orders` may have changed its log."""
+        """Record a server's current state; `orders` may have changed its log."""
         written = [order.entries for order in orders if order.entries is not None]
         log = (written[-1].first, story.cells(written[-1])) if written else None
         self._before[seen.id] = seen
@@ -175,7 +174,7 @@ class Trace:
     ) -> Flight | None:
         """A copy of a message leaves, to arrive after this delay; None: the network lost it.
 
-        Hand the answer to `ended` when it arrives. (The orders to send are in the hash already.)
+        Pass the result to `ended` when the message arrives. The hash already covers `Send` effects.
         """
         if not self.keep:
             return None
@@ -187,13 +186,13 @@ class Trace:
         return flight
 
     def remark(self, now: float, client: str, text: str) -> None:
-        """A client did or saw something."""
+        """Record a client's operation."""
         if self.keep:
             self.records.append(Remark(now, client, text))
 
     @staticmethod
     def ended(flight: Flight | None, *, arrived: bool) -> None:
-        """It has arrived, or found its way cut or its receiver down."""
+        """Record that a message was delivered or dropped."""
         if flight is not None:
             flight.fate = Fate.ARRIVED if arrived else Fate.LOST
 
@@ -206,7 +205,7 @@ class Trace:
         until: float | None = None,
         cuts: Iterable[tuple[NodeId, NodeId]] | None = None,
     ) -> None:
-        """Something befell a server, or (no name) everybody."""
+        """Record a fault of one server or, without a name, of the whole cluster."""
         self._hash.update(f"{now!r}{name}{text}{until!r}".encode())
         if self.keep:
             closed = None if cuts is None else tuple(sorted(cuts))

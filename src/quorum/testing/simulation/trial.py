@@ -1,10 +1,10 @@
-"""One seed from start to verdict: break things, then heal a majority and demand progress.
+"""Runs one seed: injects faults, then repairs a majority and requires progress.
 
-The first phase looks for broken promises (safety). The second leaves a minority as broken as it is
-and repairs the rest: within a bound there must be a leader, a new write must be acknowledged, all
-who are whole must have the same log, and every call must have been answered (liveness). At the end
-the clients' history is put to the linearizability checker, and the log is replayed on a fresh
-machine, entry by entry: it must give the same results.
+The first phase checks safety. The second leaves a minority as broken as it is and repairs the rest:
+within a bound there must be a leader, a new write must be acknowledged, all healthy servers must
+have the same log, and every call must have been answered (liveness). At the end the clients'
+history is put to the linearizability checker, and the log is replayed on a fresh machine, entry by
+entry: it must give the same results.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from quorum.testing.simulation.trace import Trace
 from quorum.testing.simulation.world import World
 
 STEPS = 2_000
-"""Steps of the first phase, unless told otherwise."""
+"""The default number of steps in the first phase."""
 
 CLIENTS_MAX = 4
 """Clients at a time; each seed draws how many."""
 
 PATIENCE = 100
-"""Election timeouts that a repaired majority may take to be back in order."""
+"""Election timeouts that a repaired majority may take to recover."""
 
 CALM = 3
-"""Election timeouts for which clients from outside go on after the repair."""
+"""Election timeouts for which external clients continue after the repair."""
 
 
 def run(
@@ -60,8 +60,8 @@ def run(
 
     To try a machine of your own, give `machine`, which makes an empty one, and `command`, which
     draws a command; `report.violations` is then empty if every replica gave the same results and
-    reached the same state through crashes, snapshots, partitions and elections, and nobody was told
-    of anything that was not so. `faults` and `config` are drawn from the seed unless given.
+    reached the same state through crashes, snapshots, partitions and elections, and no client
+    received a wrong answer. `faults` and `config` are drawn from the seed unless given.
     """
     if (machine is None) != (command is None):
         raise TypeError("a machine of your own needs commands of your own: give both or neither")
@@ -82,7 +82,7 @@ def prepare(
     trace: bool = False,
     seconds: float = 0.0,
 ) -> Trial:
-    """A trial in which nothing has happened yet; what is not given is drawn from the seed."""
+    """Create a trial. Settings that are not given are drawn from the seed."""
     random = Random(seed)
     workload = ListsWorkload.draw(random) if workload is None else workload
     config = draw_config(random) if config is None else config
@@ -104,7 +104,7 @@ def prepare(
 
 @define
 class Trial:
-    """One seed's run, happening by happening."""
+    """The run of one seed, event by event."""
 
     seed: int
     steps: int
@@ -112,22 +112,22 @@ class Trial:
     world: World
     nemesis: Nemesis
     clients: bool = True
-    """Whether it has clients of its own; without them, whoever plays it calls the cluster."""
+    """True if the trial runs its own clients; otherwise the caller supplies the requests."""
     stopped: bool = False
-    """No client shall call any more."""
+    """True once clients must stop making requests."""
     seconds: float = 0.0
     """Virtual time with faults, at least."""
     found: Report = field(factory=lambda: Report(seeds=1))
-    """Complete when the play is over."""
+    """The report, which is complete when the run has ended."""
 
     def report(self) -> Report:
-        """Play it to the end."""
+        """Run the trial to its end and return the report."""
         for _ in self.play():
             pass
         return self.found
 
     def play(self) -> Iterator[None]:
-        """Let one thing happen after the other; whoever iterates may act in between."""
+        """Run the trial, and yield after each event so that the caller can act."""
         world, report = self.world, self.found
         try:
             yield from self.chaos()
@@ -159,7 +159,7 @@ class Trial:
     # Phase 1
 
     def chaos(self) -> Iterator[None]:
-        """Clients call while the nemesis strikes."""
+        """Run the clients while faults are injected."""
         if self.clients:
             self._begin_clients()
         self.nemesis.begin()
@@ -172,14 +172,15 @@ class Trial:
         known = isinstance(world.workload, ListsWorkload)
         random = world.random
         for number in range(random.randint(1, CLIENTS_MAX)):
-            reads = random.choice((0.1, 0.3, 1.0) if number else (0.1, 0.3))  # somebody must write
+            # At least one client must write.
+            reads = random.choice((0.1, 0.3, 1.0) if number else (0.1, 0.3))
             client = Client(reads, random.choice((0.0, 0.5, 1.0)))
             if known and random.random() < 0.4:
                 client.session = Session()
             world.after(world.spread(world.pace.think), self._client, client)
 
     def _client(self, client: Client) -> None:
-        """One client's turn: call, or wait on, or lose patience."""
+        """Let one client start a call, keep waiting, or time out."""
         if self.stopped:
             return
         world = self.world
@@ -189,14 +190,14 @@ class Trial:
             client.calls = self._call(client)
         elif world.now - calls[0].tried > patience:
             world.clients.abandoned(calls)
-        # Whoever was turned away waits a little longer.
+        # A client backs off after a refusal.
         failed = any(call.outcome is Outcome.FAILED for call in calls)
         world.after(world.spread(world.pace.think * (5 if failed else 1)), self._client, client)
 
     def _call(self, client: Client) -> list[Call]:
-        """Call the server that answered last time; else the leader that one hears of; or any.
+        """Call the server that answered last, or else the presumed leader, or a random one.
 
-        Clients that stay with a leader which others have given up find out whether it knows.
+        Clients that stay with a deposed leader test whether it serves stale data.
         """
         world, before, session = self.world, client.calls, client.session
         name = world.random.choice(list(world.nodes))
@@ -239,7 +240,7 @@ class Trial:
                 world.advance()
                 yield
         self.stopped = True
-        yield from self._wait(limit, partial(self._converged, whole), "all who are whole agree")
+        yield from self._wait(limit, partial(self._converged, whole), "all healthy servers agree")
         yield from self._wait(limit, partial(self._answered, whole), "every call is answered")
 
     def _wait(self, limit: float, done: Callable[[], bool], what: str) -> Iterator[None]:
@@ -270,7 +271,7 @@ class Trial:
         )
 
     def _answered(self, whole: list[Node]) -> bool:
-        """Nobody waits for an answer of a server that is whole, a member or not."""
+        """Return True if no call is pending at a healthy server, even a removed one."""
         names = [node.id for node in whole]
         return not any(
             call.outcome is Outcome.OPEN and call.trying and call.node in names
@@ -278,19 +279,19 @@ class Trial:
         )
 
     def _members(self) -> Members:
-        """The configuration that the most advanced of those who are whole goes by."""
+        """Return the configuration of the most advanced healthy server."""
         views = self.world.observer.views.items()
         whole = [view for name, view in views if not self.world.nodes[name].frozen]
         return max(whole, key=lambda view: view.commit).members[1]
 
     def _wanted(self, whole: list[Node]) -> list[Node]:
-        """Those of whom something may be asked: nobody tells a removed server anything more."""
+        """Return the servers that must converge. Removed servers receive no more entries."""
         return [node for node in whole if node.id in self._members().everyone]
 
     # Verdict
 
     def _judge(self) -> None:
-        """What only the whole run can tell."""
+        """Run the checks that need the complete history."""
         world = self.world
         if isinstance(world.workload, ListsWorkload):
             try:
@@ -321,7 +322,7 @@ class Trial:
 
 
 def where(error: Exception) -> str:
-    """An exception and the line that raised it; that line itself, if it has nothing to say."""
+    """Describe an exception and its location; show the source line if it has no message."""
     last = next(iter(traceback.extract_tb(error.__traceback__)[-1:]), None)
     if last is None:
         return f"{type(error).__name__}: {error}"

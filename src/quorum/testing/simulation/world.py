@@ -1,11 +1,11 @@
-"""The simulated world: a queue of happenings in virtual time, and servers that live in it.
+"""The discrete-event simulation of servers, disks and the network.
 
 Everything random comes from one generator, everything timed from one queue, so a seed decides the
 whole run. The servers are real cores (`quorum.core.raft.Raft`); the world is their driver, and does
 with each effect what a driver does: writes go to a disk that takes time, messages through the real
-wire format to a network that takes chances, entries to a machine that lags behind.
+wire format to an unreliable network, entries to a machine that lags behind.
 
-After every step the observer (`invariants`) compares all that everybody knows.
+After every step the observer (`invariants`) checks the global state.
 """
 
 from __future__ import annotations
@@ -74,14 +74,14 @@ from quorum.testing.simulation.simulated_disk import Save, SimulatedDisk
 from quorum.testing.simulation.trace import Flight, Trace
 
 DOUBT_TIMEOUTS = 10
-"""Election timeouts after a change of leader for which a command waits for its verdict."""
+"""Election timeouts after a change of leader for which a command waits for its result."""
 
 SPINS_MAX = 50
 """Steps in a row for a deadline that stays in the past before the core is said to spin."""
 
 
 class World:
-    """Servers, disks, a network, and the time they live in."""
+    """Servers, disks, the network and virtual time."""
 
     def __init__(
         self,
@@ -115,11 +115,11 @@ class World:
         }
         disks = {name: node.disk for name, node in self.nodes.items()}
         self.applied: dict[Index, Entries] = {}
-        """Every command that any server was told to apply, by index."""
+        """Every command that any server has passed to its state machine, by index."""
         self.observer = Invariants(disks, self.applied)
         self.clients = Clients(workload, random)
         self.leader: NodeId | None = None
-        """Who last said that it leads: a hint for clients."""
+        """The server that last announced its leadership, as a hint for clients."""
         self._queue: list[tuple[float, int, Node | None, int, Callable[..., None], Any]] = []
         self._sequence = count()
         for node in self.nodes.values():
@@ -130,19 +130,19 @@ class World:
     def after(
         self, delay: float, act: Callable[..., None], *arguments: Any, node: Node | None = None
     ) -> None:
-        """Do this later; if a server is named, only if it still lives the same life then."""
+        """Schedule a call. If a server is given, drop the call if that server crashes first."""
         life = node.life if node is not None else 0
         entry = (self.now + delay, next(self._sequence), node, life, act, arguments)
         heappush(self._queue, entry)
 
     def advance(self) -> None:
-        """Let the next thing happen."""
+        """Run the next scheduled event."""
         self.now, _, node, life, act, arguments = heappop(self._queue)
         if node is None or node.life == life:
             act(*arguments)
 
     def spread(self, usual: float) -> float:
-        """A duration around a usual one."""
+        """Draw a random duration around the usual one."""
         return usual * self.random.uniform(0.1, 2)
 
     # Servers
@@ -198,7 +198,7 @@ class World:
             self.after(self.spread(self.pace.turn), self._turn, node, node=node)
 
     def _turn(self, node: Node) -> None:
-        """The server takes all its mail, steps once, and does what it is told."""
+        """Step a server with all its queued events, and perform the effects."""
         core = node.core
         assert core is not None
         if self.now < node.paused_until - ROUNDING:
@@ -241,7 +241,7 @@ class World:
             self.observer.counts["read under a lease"] += len({*leased} & {*answered})
 
     def _local(self, node: Node) -> float:
-        """The server's clock; at an alarm not a rounding error before the deadline."""
+        """Return the server's time, corrected so that rounding never makes an alarm early."""
         local = node.local(self.now)
         assert node.core is not None
         return node.core.deadline if abs(node.core.deadline - local) < ROUNDING else local
@@ -293,7 +293,7 @@ class World:
                 self._send_snapshot(node, effect)
             case Announce(leader=leader):
                 self.leader = leader if leader is not None else self.leader
-                # Whoever put callers' commands into its log may lead no more: they wait a while.
+                # The leader that appended these commands may be gone, so limit the callers' wait.
                 patience = DOUBT_TIMEOUTS * self.config.election_timeout
                 doubtful = self.clients.placed(node.id)
                 self.after(patience, self.clients.give_up, node.id, doubtful, node=node)
@@ -313,7 +313,7 @@ class World:
         self.trace.ended(flight, arrived=arrived and node.up)
         if arrived and node.up:
             self.post(node, Received(sender, wire.decode(data)))
-        elif arrived:  # refused: by the time that this is heard the server may be back
+        elif arrived:  # connection refused; the server may be back before the sender notices
             hint = PeerStopped(node.id)
             self.after(self.spread(self.pace.network), self.post, self.nodes[sender], hint)
 
