@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from datetime import datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from random import Random
@@ -208,15 +209,14 @@ class Agent(Catalog):
             with trio.move_on_after(LEAVE_SECONDS_MAX):
                 await self.parts.autopilot.hand_over()
 
-    def renew_certificates(self) -> None:
-        """Read the TLS files again, for new connections.
+    def renew_certificates(self) -> datetime | None:
+        """Check the TLS files, which new connections use; return when the certificate expires.
 
         Raises:
-            ConfigError: the files do not fit each other; the old certificates stay in use.
+            ConfigError: the files do not fit each other, or others would refuse the certificate.
 
         """
-        if self._trust is not None:
-            self._trust.renew()
+        return None if self._trust is None else self._trust.check_own()
 
     def statistics(self) -> AgentStatistics:
         """Return numbers for monitoring."""
@@ -312,7 +312,7 @@ class Agent(Catalog):
     @answers(ChangeKeys)
     async def _change_keys(self, request: ChangeKeys) -> Any:
         if not request.wan:
-            return await change_keys(self.parts.gossip, request)
+            return await change_keys(self.parts.gossip, request, self.ask)
         if self.parts.pool is not None:
             return await change_keys(self.parts.pool.gossip, request)
         return await self.parts.wan.ask(request)

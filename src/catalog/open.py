@@ -23,6 +23,7 @@ from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.serving import Answer, Serving
 from catalog.server.data_directory import open_data_directory
+from catalog.server.raft_tls import ServersOnly
 from catalog.values.limits import WILDCARDS
 from catalog.wan.names import certified, wan_name
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
@@ -118,13 +119,19 @@ class SocketNetwork:
 async def _open_lan(config: AgentConfig, trust: Trust | None) -> AsyncIterator[SocketNetwork]:
     """Open the port for the agents of this data centre, and for users."""
     protocols = (MAGIC, QUORUM_MAGIC, RUMOR_MAGIC)
+    server = server_role(config.datacenter)
+
+    def names_of(_address: Address, hello: Hello) -> Sequence[str]:
+        """Agents send requests to servers, and to another agent that uses their own name."""
+        return config.certificate_names if hello.name == config.name else (server,)
+
     async with (
         open_listener(parse_address(config.bind), protocols, later=[QUORUM_MAGIC]) as listener,
         open_connections(
             cluster=config.cluster,
             name=config.name,
             trust=trust,
-            claims=lambda *_: (server_role(config.datacenter),),  # agents send requests to servers
+            claims=names_of,
         ) as connections,
         background_tasks() as nursery,
     ):
@@ -145,7 +152,7 @@ async def _open_lan(config: AgentConfig, trust: Trust | None) -> AsyncIterator[S
                 cluster_id,
                 listener=listener.protocol(QUORUM_MAGIC),
                 config=config.raft,
-                tls=None if trust is None else trust.for_consensus,
+                tls=None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, server),
             ),
         )
 

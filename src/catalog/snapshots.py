@@ -17,7 +17,6 @@ import secrets
 import zlib
 from collections.abc import AsyncIterator
 from hashlib import sha256
-from importlib.metadata import version
 from typing import Any, Final
 
 from attrs import frozen
@@ -67,7 +66,7 @@ async def save(catalog: Catalog) -> AsyncIterator[bytes]:
         "index": mark.index,
         "sha256": mark.sha256.hex(),
         "size": mark.size,
-        "version": version("quorumkit"),
+        "version": info.version,
     }
     yield MARK + json.dumps(head, sort_keys=True).encode() + b"\n"
     digest, offset = sha256(), 0

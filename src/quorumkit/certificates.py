@@ -5,11 +5,14 @@ from __future__ import annotations
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime
 from os import PathLike
 from pathlib import Path
 from typing import Any, TypeAlias
 
-__all__ = ["Certificates"]
+import trio
+
+__all__ = ["Certificates", "certificate_names", "shake_hands"]
 
 FilePath: TypeAlias = str | PathLike[str]
 
@@ -65,8 +68,8 @@ class Certificates:
         server.num_tickets = 0  # sessions are not resumed
         self._client, self._server, self._used = client, server, state
 
-    def own_names(self) -> tuple[str, ...]:
-        """Return the names in our own certificate: its subject alternative names (dNSName, URI).
+    def inspect_own(self) -> tuple[tuple[str, ...], datetime]:
+        """Return the names in our own certificate (see `certificate_names`), and when it expires.
 
         The certificate is presented to ourselves, so `ssl.SSLError` is raised if others would not
         accept it: it has expired, or another authority has signed it.
@@ -79,8 +82,8 @@ class Certificates:
                 with suppress(ssl.SSLWantReadError):
                     end.do_handshake()
         certificate: Any = client.getpeercert() or {}
-        pairs = certificate.get("subjectAltName", ())
-        return tuple(name for kind, name in pairs if kind in ("DNS", "URI"))
+        expires = datetime.fromtimestamp(ssl.cert_time_to_seconds(certificate["notAfter"]), UTC)
+        return certificate_names(client), expires
 
     def _follow_changes(self) -> None:
         state = self._state()
@@ -111,3 +114,25 @@ class Certificates:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cafile=self._authority)
         return context
+
+
+def certificate_names(connection: trio.SSLStream[Any] | ssl.SSLObject) -> tuple[str, ...]:
+    """Return the subject alternative names (dNSName, URI) in the other end's certificate."""
+    certificate: Any = connection.getpeercert() or {}
+    pairs = certificate.get("subjectAltName", ())
+    return tuple(name for kind, name in pairs if kind in ("DNS", "URI"))
+
+
+async def shake_hands(stream: trio.SSLStream[Any], failure: type[Exception]) -> None:
+    """Do the TLS handshake, or raise `failure` with the reason."""
+    try:
+        await stream.do_handshake()
+    except trio.BrokenResourceError as error:
+        cause = error.__cause__
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            what = f"its certificate is not accepted: {cause.verify_message}"
+        elif isinstance(cause, ssl.SSLEOFError) or not isinstance(cause, ssl.SSLError):
+            what = "it closed the connection; it may not use TLS, see its log"
+        else:
+            what = f"{cause.reason or cause}"
+        raise failure(f"no TLS with the other end: {what}") from error

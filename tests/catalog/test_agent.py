@@ -293,3 +293,17 @@ async def test_a_broken_disk_stops_the_agent(monkeypatch: pytest.MonkeyPatch):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(agent.put, "b", b"poison")
                 await trio.sleep_forever()
+
+
+async def test_a_client_can_wait_for_an_agent_that_starts_later(agents, nursery):
+    """An application may start a moment before its agent."""
+    address = (await agents.start("a")).address
+    await agents.crash("a")
+
+    async def start_later() -> None:
+        await trio.sleep(0.1)
+        await agents.start("b", bind=address)
+
+    nursery.start_soon(start_later)
+    async with connect(address, wait=True, hold=40) as client:
+        assert "b" == (await client.info())["name"]

@@ -17,15 +17,16 @@ from typing import Final, TypeVar
 import trio
 
 from catalog.client.api import Catalog
-from catalog.config.agent import Address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
-from catalog.errors import CatalogError, PermissionDenied
+from catalog.errors import CatalogError, NoServers, PermissionDenied
 from catalog.requests import Answerer, Info, MemberHealth, Members, Request
 from catalog.rpc.connections import SocketConnections, open_connections
-from catalog.rpc.forward import Forwarder, shuffled
+from catalog.rpc.forward import Forwarder, Hold, shuffled
 from catalog.values.model import Role
 from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
+from quorumkit.addresses import Address
 
 log = logging.getLogger("catalog")
 
@@ -123,6 +124,7 @@ async def connect(
     hold: float = HOLD_SECONDS,
     trust: Trust | None = None,
     token: str = "",
+    wait: bool = False,
 ) -> AsyncIterator[Client]:
     """Talk to the agent at `address` for as long as the block lasts.
 
@@ -132,6 +134,8 @@ async def connect(
         hold: for how many seconds a request is tried while no agent can be reached.
         trust: the certificates for TLS, if the agents use it.
         token: the secret of an access token, if the agents use them; see docs/access-control.md.
+        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
+            Without this, the first connection fails at once.
 
     Raises:
         ConfigError: `address` is not `host:port`.
@@ -141,7 +145,7 @@ async def connect(
     home = parse_address(address)
     failure: Exception | None = None
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
-        await connections.check(home)
+        await _reach(connections, home, Hold(hold if wait else 0.0, Random()))
         async with trio.open_nursery() as nursery:
             client = Client(connections, home, nursery, hold=hold, token=token)
             nursery.start_soon(client.watch_agent)
@@ -153,3 +157,14 @@ async def connect(
                 nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure
+
+
+async def _reach(connections: SocketConnections, address: Address, hold: Hold) -> None:
+    """Make the first connection; an agent that refuses the handshake is not tried again."""
+    while True:
+        try:
+            return await connections.check(address)
+        except NoServers as error:
+            if not isinstance(error.__cause__, OSError | trio.TooSlowError):
+                raise
+            await hold.pause(error)

@@ -8,3 +8,5 @@ JOIN_SECONDS = 30.0
 """Time for which `catalog agent` tries to join, unless a flag or its file sets another one."""
 UNIX = "unix://"
 """The prefix of an address that is the path of a Unix socket."""
+SERVERS_MAX = 9
+"""The largest number of voters: more make each write slower, without a useful gain in safety."""

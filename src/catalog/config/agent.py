@@ -19,13 +19,13 @@ from attrs.validators import instance_of, optional
 
 import quorum.config
 import rumor.config
-from catalog.config import PORT, PORT_WAN
+from catalog.config import PORT, PORT_WAN, SERVERS_MAX
 from catalog.config.access import AccessConfig
-from catalog.config.tls import Trust, server_role
+from catalog.config.addresses import parse_address
+from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
 from catalog.values.autopilot import Rules
 from catalog.values.limits import WILDCARDS, check_meta, check_name, sealed
-from quorumkit import addresses
 from quorumkit.addresses import Address, format_address
 from rumor.keyring import KEY_BYTES
 
@@ -43,9 +43,6 @@ __all__ = [
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
-SERVERS_MAX = 9
-"""More voters make each write slower, without any useful gain in safety."""
-
 DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 POOL_BYTES_MAX = 60
@@ -53,19 +50,6 @@ POOL_BYTES_MAX = 60
 
 META_BYTES_MAX = 256
 """Length of all keys and values in `meta` together: they travel in one datagram."""
-
-
-def parse_address(text: str, *, what: str = "address") -> Address:
-    """Return host and port of `host:port`; an IPv6 host stands in brackets.
-
-    Raises:
-        ConfigError: `text` is something else; the message begins with `what`.
-
-    """
-    try:
-        return addresses.parse_address(text)
-    except ValueError as error:
-        raise ConfigError(f"{what} must be host:port: {error}") from error
 
 
 def is_loopback(host: str) -> bool:
@@ -161,8 +145,7 @@ class AgentConfig:
     """Settings of one agent; see `open_catalog`."""
 
     name: str = field(validator=_check_name)
-    """The name of the agent and its node, unique in the cluster. A server keeps its name as long as
-    its data. With an empty directory it needs a new name, because it has forgotten its votes."""
+    """The name of the agent and its node, unique in the cluster."""
     server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """Take part in Raft. Other agents gossip, forward requests, and run the checks of their
     node."""
@@ -180,7 +163,8 @@ class AgentConfig:
     )
     """Addresses of some agents of the cluster. One that answers is enough."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
-    """Seconds for which the agent tries to join before it fails to start; 0: one attempt."""
+    """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
+    in Consul, the addresses are in `join`."""
     leave_on_terminate: bool | None = field(
         default=None, kw_only=True, validator=optional(instance_of(bool))
     )
@@ -214,28 +198,30 @@ class AgentConfig:
     eviction_share: float | None = field(default=None, kw_only=True)
     """Protection against mass eviction; the same on all servers. If nodes with more than this share
     of all instances (0.3: three in ten) fail within `eviction_window` seconds, nodes that fail stay
-    in use until fewer are failed; see docs/checks.md. `None`: no protection."""
+    in use until fewer are failed. `None`: no protection."""
     eviction_window: float = field(default=60.0, kw_only=True, validator=_check_duration)
+    """The period in which failures count towards `eviction_share`."""
     coordinate_interval: float = field(default=15.0, kw_only=True, validator=_check_duration)
     """Seconds between two updates of this node's network coordinate in the catalog, at least."""
     acl: AccessConfig = field(
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
-    """Access control settings. By default every request is allowed."""
+    """Access control; it is disabled by default."""
     tls_ca: Path | None = field(default=None, kw_only=True, converter=_path)
-    """The certificate (PEM) of the authority that signs those of all agents and clients.
-    `catalog.config.tls` describes the certificates. Set all three of these, or none: no TLS."""
+    """The certificate (PEM) of the authority that signs those of all agents and users. Set
+    `tls_ca`, `tls_cert` and `tls_key` together; without them there is no TLS."""
     tls_cert: Path | None = field(default=None, kw_only=True, converter=_path)
+    """The agent's certificate (PEM), with its name and role; `catalog tls create` makes it."""
     tls_key: Path | None = field(default=None, kw_only=True, converter=_path)
+    """The private key (PEM, not encrypted) of that certificate."""
     encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
-    """The gossip encryption key, the same on all agents: 32 random bytes as base64. It is only used
-    at the first start. Later the keys in `data_dir` are used, because they may have been
-    changed."""
+    """The gossip encryption key, the same on all agents: 32 random bytes as base64. After
+    `catalog keyring` has changed the keys, those in `data_dir` are used until you change this."""
     bind_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which a server listens for servers of other data centres, TCP and UDP. `None`:
     this server does not connect to other data centres."""
     advertise_wan: str | None = field(default=None, kw_only=True, validator=_check_bind)
-    """`host:port` at which they reach this server, if it is not `bind_wan`."""
+    """`host:port` at which other data centres reach this server, if it is not `bind_wan`."""
     retry_join_wan: tuple[str, ...] = field(
         default=(), kw_only=True, converter=_strings, validator=_check_join
     )
@@ -266,7 +252,7 @@ class AgentConfig:
         if self.server and not expect and self.data_dir is None and not self.join:
             raise ConfigError(
                 "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to found a "
-                "cluster with others; or join, with the address of a cluster to be let into"
+                "cluster with others; or join, with the address of a cluster to join"
             )
         share = self.eviction_share
         if share is not None and not (isinstance(share, float) and 0 < share < 1):
@@ -285,12 +271,11 @@ class AgentConfig:
         for name, bind, advertise in places:
             if advertise is None and parse_address(bind)[0] in WILDCARDS:
                 raise ConfigError(
-                    f"{name} {bind!r} listens everywhere, but no peer can connect to such an "
-                    f"address: say in {name.replace('bind', 'advertise')} where others reach this "
-                    "agent"
+                    f"{name} {bind!r} listens on all interfaces: set "
+                    f"{name.replace('bind', 'advertise')} to the address at which others reach it"
                 )
         if self.bind_wan is not None and not self.server:
-            raise ConfigError("bind_wan is for servers: client agents do not join the WAN pool")
+            raise ConfigError("bind_wan is for servers: remove it, or set server = true")
         if self.bind_wan is None and (
             self.advertise_wan or self.retry_join_wan or self.encrypt_wan
         ):
@@ -315,19 +300,24 @@ class AgentConfig:
         """True if `catalog agent` leaves the cluster at SIGTERM and SIGINT."""
         return not self.server if self.leave_on_terminate is None else self.leave_on_terminate
 
+    @property
+    def certificate_names(self) -> tuple[str, str]:
+        """The names that the agent's certificate must have: its own, and that of its role."""
+        return self.name, role_name("server" if self.server else "client", self.datacenter)
+
     def trust(self) -> Trust | None:
         """Return the certificates for TLS; raise `ConfigError` if the files cannot be used."""
         if self.tls_ca is None or self.tls_cert is None or self.tls_key is None:
             return None
-        trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, datacenter=self.datacenter)
-        trust.check_own([self.name, server_role(self.datacenter)] if self.server else ())
+        trust = Trust(self.tls_ca, self.tls_cert, self.tls_key, names=self.certificate_names)
+        trust.check_own()
         return trust
 
     @classmethod
     def dev(cls, *, name: str = "dev", bind: str = f"127.0.0.1:{PORT}") -> Self:
         """Return the settings of a single server in memory, for trying things out.
 
-        Its election timeout is short, because it has no peers.
+        Its election timeout is short, because it waits for no other server.
         """
         raft = quorum.config.Config(election_timeout=0.1)
         return cls(name, server=True, bind=bind, bootstrap_expect=1, raft=raft)

@@ -2,31 +2,32 @@
 
     caller:  the protocol's four bytes (not encrypted), the TLS handshake, then everything else
 
-Servers, client agents and clients all present a certificate that the authority of the cluster has
-signed, and only connect to each other. The certificate of a *server* also has the name
-`server.<datacenter>.catalog` among its subject alternative names (dNSName or URI, spelled exactly
-like this), and the name of the server. Agents only send requests to such servers, and Raft only
-accepts them at both ends. So a client's certificate cannot act as a server, and a server's cannot
-act as another server. Between data centres only servers connect, and both ends check both names
-(see `catalog.wan.names`).
+Both ends present a certificate that the authority of the cluster has signed. One of its subject
+alternative names (dNSName or URI, no wildcards) states a role and a data centre:
+
+    server.dc1.catalog   may vote, answer the requests of agents, and connect to other data centres
+    client.dc1.catalog   may answer the requests of users
+    user.dc1.catalog     may only send requests
+
+The certificate of an agent also has the agent's name, so no server can act as another one.
 
 Gossip uses datagrams, which TLS does not protect. It has encryption keys of its own (`encrypt`).
 """
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Iterable
+from datetime import datetime
 from pathlib import Path
 from typing import TypeAlias
 
 import trio
 from attrs import field, frozen
 
-import quorum
 from catalog.errors import ConfigError, ProtocolError
-from quorum.net.tls import certificate_names, shake_hands
-from quorumkit.certificates import Certificates
+from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of a TLS handshake (RFC 8446, 5.1)."""
@@ -35,29 +36,18 @@ SecureStream: TypeAlias = trio.SSLStream[trio.SocketStream]
 Stream: TypeAlias = trio.SocketStream | SecureStream
 
 
+ROLE_NAME = re.compile(r"(server|client|user)\.([\w-]+)\.catalog")
+AGENT_ROLES = ("server", "client")
+
+
+def role_name(role: str, datacenter: str) -> str:
+    """Return the name that gives a certificate a role: `server`, `client` or `user`."""
+    return f"{role}.{datacenter}.catalog"
+
+
 def server_role(datacenter: str) -> str:
     """Return the name in the certificates of all servers of a data centre."""
-    return f"server.{datacenter}.catalog"
-
-
-@frozen
-class ServersOnly(quorum.Tls):
-    """TLS for Raft: the other end must prove its name, and that it is a server."""
-
-    role: str = ""
-    """The name in the certificates of all servers."""
-
-    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
-        """See `quorum.Tls.dial`."""
-        secure = await super().dial(stream, name)
-        _check_server(secure, self.role)
-        return secure
-
-    async def accept(self, stream: trio.SocketStream) -> SecureStream:
-        """See `quorum.Tls.accept`."""
-        secure = await super().accept(stream)
-        _check_server(secure, self.role)
-        return secure
+    return role_name("server", datacenter)
 
 
 @frozen
@@ -78,9 +68,9 @@ class Trust:
     """The certificate to present, with any intermediate certificates."""
     key: Path = field(converter=Path)
     """Its private key, not encrypted."""
-    datacenter: str = field(default="dc1", kw_only=True)
+    names: tuple[str, ...] = field(default=(), kw_only=True)
+    """The names that `check_own` expects in the certificate."""
     _certificates: Certificates = field(init=False, repr=False, eq=False)
-    _consensus: ServersOnly = field(init=False, repr=False, eq=False)
 
     @_certificates.default
     def _load(self) -> Certificates:
@@ -89,17 +79,13 @@ class Trust:
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
             raise ConfigError(
                 f"TLS cannot be used with tls_ca {self.ca}, tls_cert {self.cert} and tls_key "
-                f"{self.key}: {error}; nothing was started"
+                f"{self.key}: {error}; check that the files are readable and belong together"
             ) from error
-
-    @_consensus.default
-    def _make_consensus(self) -> ServersOnly:
-        return ServersOnly(self.cert, self.key, self.ca, server_role(self.datacenter))
 
     async def dial(self, stream: trio.SocketStream) -> SecureStream:
         """Start TLS as the caller; raise `ProtocolError` unless the certificate is valid."""
         secure = trio.SSLStream(stream, self._certificates.client_context(), https_compatible=True)
-        await _shake_hands(secure)
+        await shake_hands(secure, ProtocolError)
         return secure
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
@@ -110,38 +96,30 @@ class Trust:
             server_side=True,
             https_compatible=True,
         )
-        await _shake_hands(secure)
+        await shake_hands(secure, ProtocolError)
         return secure
 
-    def check_own(self, names: Iterable[str]) -> None:
-        """Raise `ConfigError` unless others accept our own certificate, and it has these names."""
+    def check_own(self) -> datetime:
+        """Read the files of an agent, and return when its certificate expires.
+
+        Raises:
+            ConfigError: the files cannot be used, or other agents would refuse the certificate.
+
+        """
         try:
-            borne = self._certificates.own_names()
+            borne, expires = self._load().inspect_own()
         except ssl.SSLError as error:
             why = getattr(error, "verify_message", "") or error.reason or str(error)
             raise ConfigError(
                 f"other agents will not accept the certificate {self.cert}: {why}"
             ) from error
-        if missing := [name for name in names if name not in borne]:
+        if missing := [name for name in self.names if name not in borne]:
             raise ConfigError(
                 f"the certificate {self.cert} lacks the names {' and '.join(missing)}, which this "
-                f"server needs among its subject alternative names; it has: "
-                f"{', '.join(borne) or 'none'}"
+                f"agent needs among its subject alternative names; it has: "
+                f"{', '.join(borne) or 'none'}; see catalog tls create --help"
             )
-
-    @property
-    def for_consensus(self) -> quorum.Tls:
-        """The certificates for Raft."""
-        return self._consensus
-
-    def renew(self) -> None:
-        """Read the files again now, to find out whether they can be used.
-
-        Raises:
-            ConfigError: they cannot; the old ones stay in use.
-
-        """
-        self._load()
+        return expires
 
 
 async def begins_with_tls(stream: trio.SocketStream) -> bool:
@@ -160,20 +138,21 @@ def check_names(stream: Stream, names: Iterable[str]) -> None:
     borne = certificate_names(stream)
     for missing in (name for name in names if name not in borne):
         raise ProtocolError(
-            f"the certificate there is for {', '.join(borne) or 'nobody'}, not for a server as it "
-            f"should be: it lacks the name {missing}"
+            f"the certificate is for {', '.join(borne) or 'no name'}: it lacks the name {missing}"
         )
 
 
-def _check_server(stream: SecureStream, role: str) -> None:
-    try:
-        check_names(stream, [role])
-    except ProtocolError as error:
-        raise quorum.ProtocolError(str(error)) from error
+def check_role(stream: Stream, roles: tuple[str, ...], datacenter: str = "") -> None:
+    """Raise `ProtocolError` unless the other end's certificate has one of these roles.
 
-
-async def _shake_hands(stream: SecureStream) -> None:
-    try:
-        await shake_hands(stream)
-    except quorum.ProtocolError as error:
-        raise ProtocolError(str(error)) from error
+    Without a `datacenter` any one is accepted. Without TLS there is nothing to check.
+    """
+    if not isinstance(stream, trio.SSLStream):
+        return
+    names = certificate_names(stream)
+    found = filter(None, map(ROLE_NAME.fullmatch, names))
+    if not any(one[1] in roles and datacenter in ("", one[2]) for one in found):
+        wanted = " or ".join(role_name(role, datacenter or "<datacenter>") for role in roles)
+        raise ProtocolError(
+            f"the certificate is for {', '.join(names) or 'no name'}: it lacks the name {wanted}"
+        )

@@ -206,6 +206,8 @@ class AntiEntropy:
         if self.local.report(check_id, status, output, now=trio.current_time()):
             self._log_status(check_id)
             self._bell.set()
+        elif self.local.run(check_id).has_new_reason(now=trio.current_time()):
+            self._log_status(check_id)
 
     async def wait_checks(self) -> list[str]:
         """Return the IDs of checks to run, or to stop, that changed since the last call."""
@@ -225,9 +227,11 @@ class AntiEntropy:
         """Log the new status of a check with the output that explains it."""
         check = self.local.run(check_id)
         status, output = check.state.status, check.state.output
+        check.logged = output, trio.current_time()
         level = logging.INFO if status is Status.PASSING else logging.WARNING
         what = self.local.owner(check_id) or f"node {self.local.node.name}"
-        log.log(level, "%s is %s: check %r: %s", what, status.value, check_id, output[:1000])
+        line = " ".join(output[:1000].split())
+        log.log(level, "%s is %s: check %r: %s", what, status.value, check_id, line)
 
     # Agreement with the catalog.
 
@@ -302,7 +306,8 @@ class AntiEntropy:
                 self._stored = None
                 await self._write_changes(outputs=outputs)
         except CatalogError as error:
-            log.info("the catalog could not be brought up to date: %s", error)
+            level = logging.INFO if now < self._started + RETURN_SECONDS else logging.WARNING
+            log.log(level, "changes on this node do not reach the catalog: %s", error)
             self._compare_at = trio.current_time() + self._pace.next_attempt(self._agents())
         else:
             if outputs:

@@ -18,6 +18,9 @@ from catalog.values.limits import clip
 from catalog.values.model import CheckState
 from catalog.values.unchecked import replaced
 
+REMINDER_SECONDS = 30.0
+"""The shortest time between two log lines about a check whose status has not changed."""
+
 
 @define
 class CheckRun:
@@ -32,6 +35,8 @@ class CheckRun:
     _failures: int = field(default=0, init=False)
     _critical_since: float = field(default=inf, init=False)
     """`inf` unless the check is critical."""
+    logged: tuple[str, float] = field(default=("", -inf), init=False)
+    """The output that was logged last, and when."""
 
     def __attrs_post_init__(self) -> None:
         if self.state.status is Status.CRITICAL:
@@ -66,6 +71,12 @@ class CheckRun:
             self._successes, self._failures = self._successes + 1, 0
         settled = self._settled(status)
         return settled is not None and self._set(settled, output, now=now)
+
+    def has_new_reason(self, *, now: float) -> bool:
+        """Return true if the check still fails, but for another reason than the log shows."""
+        output, time = self.logged
+        failing = self.state.status is not Status.PASSING
+        return failing and self.state.output != output and now - time >= REMINDER_SECONDS
 
     def expire(self, *, now: float) -> bool:
         """Make a TTL check critical if its TTL is over; return whether it was."""

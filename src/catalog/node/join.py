@@ -64,7 +64,7 @@ async def join_cluster(
                 f"({problem})"
             )
         if not is_logged:
-            log.info("no agent answers yet at %s; trying again", where)
+            log.info("no agent answers yet at %s; trying again (%s)", where, problem)
         is_logged = True
         await trio.sleep(RETRY_SECONDS)
 

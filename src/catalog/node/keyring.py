@@ -93,6 +93,13 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             if keys and encrypt != keys[0]:
                 log.warning("%s: encrypt was changed; it is used instead of %s", config.name, path)
             keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
+        elif encrypt is not None and encrypt not in keys:
+            log.warning(
+                "%s: encrypt is an old key, so the keys in %s are used; set it to the current key, "
+                "or this agent cannot join after losing that file",
+                config.name,
+                path,
+            )
         return StoredKeyring(path, setting, *keys) if keys else None
     except (OSError, rumor.ConfigError) as error:
         raise StartError(f"gossip has no keys: {error}") from error

@@ -6,17 +6,21 @@ from typing import assert_never
 
 import rumor
 from catalog.errors import Unavailable
-from catalog.requests.agent import ChangeKeys, KeyAction, KeysReport
+from catalog.requests import Ask, ChangeKeys, Consistency, KeyAction, KeysReport, Nodes
 
 
-async def change_keys(gossip: rumor.Agent, request: ChangeKeys) -> KeysReport:
-    """Perform a keyring operation on all agents.
+async def change_keys(
+    gossip: rumor.Agent, request: ChangeKeys, ask: Ask | None = None
+) -> KeysReport:
+    """List or change the keys of a gossip pool; `ask` reads the catalog of that pool's nodes.
 
     Raises:
         ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
-        Unavailable: some agents did not make the change; the request can be repeated.
+        Unavailable: some agents are out of reach; the request can be repeated.
 
     """
+    if not request.force and request.action not in (KeyAction.LIST, KeyAction.INSTALL):
+        await _check_reach(gossip, request, ask)
     try:
         report = await _order(gossip.keys, request)
     except rumor.KeysIncomplete as error:
@@ -42,3 +46,20 @@ async def _order(keys: rumor.ClusterKeys, request: ChangeKeys) -> rumor.KeyRepor
             return await keys.rotate(request.key)
         case _:
             assert_never(request.action)
+
+
+async def _check_reach(gossip: rumor.Agent, request: ChangeKeys, ask: Ask | None) -> None:
+    """Raise `Unavailable` if a change would lock out nodes that may come back.
+
+    After a restart of all servers, only the catalog knows the agents that have not reconnected.
+    """
+    missing = {name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD}
+    if ask is not None:
+        nodes = await ask(Nodes(consistency=Consistency.STALE, acl_token=request.acl_token))
+        missing |= {one.node.name for one in nodes.value if one.health} - gossip.members.keys()
+    if missing:
+        raise Unavailable(
+            f"gossip does not reach {', '.join(sorted(missing))}: they would be locked out, so no "
+            f"key was changed. Wait until `catalog members` shows them alive, or use --force "
+            f"(HTTP: ?force) and set `encrypt` to the new key on those nodes"
+        )

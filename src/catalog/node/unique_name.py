@@ -38,11 +38,11 @@ class UniqueName:
         """Seconds since this agent started."""
         return trio.current_time() - self._started
 
-    async def check(self) -> None:
+    async def check(self, *, starting: bool = True) -> None:
         """Raise `StartError` if an agent that started earlier has the same name."""
         name = self.gossip.name
         rival = self.gossip.conflicts.get(name)
-        if rival is not None and await self._is_older(rival):
+        if rival is not None and await self._is_older(rival, starting=starting):
             raise StartError(
                 f"an agent named {name!r} already runs at {format_address(rival)}; this one ends: "
                 f"give it another name, or stop that one"
@@ -54,17 +54,18 @@ class UniqueName:
             async for event in events:
                 if isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name:
                     try:
-                        await self.check()
+                        await self.check(starting=False)
                     except StartError as error:
                         raise AgentFailed(str(error)) from error
 
-    async def _is_older(self, address: Address) -> bool:
+    async def _is_older(self, address: Address, *, starting: bool) -> bool:
         """Return true if an agent with our name runs at this address, and started before us."""
         try:
             info = await self.connections.call(address, Info(), patience=ANSWER_SECONDS)
         except CatalogError as error:
-            # A refused handshake (wrong certificate or cluster) still proves that an agent runs.
-            return isinstance(error.__cause__, ProtocolError)
+            # A failed handshake shows that an agent runs there. It also fails when a newcomer ends
+            # because of this conflict, so it never ends an agent that has started.
+            return starting and isinstance(error.__cause__, ProtocolError)
         if info.name != self.gossip.name or info.instance == self.instance:
             return False
         return (info.uptime, info.instance) > (self.uptime, self.instance)

@@ -200,3 +200,5 @@ class ChangeKeys(Request[KeysReport]):
     """32, 24 or 16 random bytes; empty for `LIST`."""
     wan: bool = field(default=False, validator=instance_of(bool))
     """Change the keys of the WAN gossip pool instead of those of this data centre."""
+    force: bool = field(default=False, validator=instance_of(bool))
+    """Change the keys although this locks out nodes that gossip does not reach now."""

@@ -18,8 +18,7 @@ from typing import Any, TypeVar, assert_never
 import trio
 from attrs import define, field
 
-from catalog.config.agent import Address, format_address
-from catalog.config.tls import Stream, Trust, check_names
+from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
 from catalog.requests import Request
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
@@ -38,6 +37,7 @@ from catalog.rpc.frames import (
     Result,
 )
 from catalog.values.wire import Packed, dumps, unpacked
+from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
 
@@ -310,6 +310,7 @@ class SocketConnections(Connections):
                     await channel.flush()
                     hello = _check_hello(await channel.receive(), self._hello)
                     check_names(stream, self._claims(address, hello))
+                    check_role(stream, AGENT_ROLES)
         except FAULTS as error:
             why = "it does not answer" if isinstance(error, trio.TooSlowError) else error
             raise Unreachable(f"no agent was reached at {where}: {why}") from error

@@ -18,11 +18,11 @@ from typing import Any, Final, Protocol
 import trio
 
 import quorum
-from catalog.config.agent import Address
 from catalog.errors import Busy, CatalogError, Indeterminate, NoLeader, NoServers, ProtocolError
 from catalog.requests import Answerer, Consistency, Handler, Request
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
+from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
 
 PATIENCE_SECONDS: Final = 5.0

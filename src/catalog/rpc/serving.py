@@ -18,9 +18,9 @@ from typing import Any, Protocol
 
 import trio
 
-from catalog.config.tls import Stream, Trust, begins_with_tls, check_names
+from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, CatalogError, ProtocolError
-from catalog.requests import REQUESTS, Request
+from catalog.requests import CALLER_ADDRESS, REQUESTS, Join, Request
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
@@ -54,6 +54,10 @@ IDLE_SECONDS_MAX = 300.0
 """A connection that is idle for this time is closed."""
 
 
+TLS_REQUIRED = (
+    "the agent requires TLS: give the command --config, or --tls-ca, --tls-cert and --tls-key; "
+    "give connect() trust=Trust(ca, cert, key)"
+)
 HELLO_BYTES_MAX = 1024
 """Size of the handshake of a caller that should use TLS and does not."""
 
@@ -75,7 +79,7 @@ class Serving:
         name: str,
         datacenter: str = "",
         trust: Trust | None = None,
-        claims: Callable[[Hello], Sequence[str]] = lambda _hello: (),
+        claims: Callable[[Hello], Sequence[str]] | None = None,
         per_host_max: int = PER_HOST_MAX,
     ) -> None:
         self._hello = Hello(VERSION, cluster, name)
@@ -83,7 +87,7 @@ class Serving:
         self._trust = trust
         self._claims = claims
         """Returns the names that a caller's certificate must have; raises `ProtocolError` if this
-        caller is not accepted at all."""
+        caller is not accepted at all. `None`: callers need a role in this data centre."""
         self._per_host_max = per_host_max
         self._hosts: Counter[str] = Counter()
         self._waiting = trio.CapacityLimiter(WAITING_TOTAL_MAX)
@@ -110,13 +114,15 @@ class Serving:
             log.warning("%s: %s; one more was refused", self._hello.name, refusal)
             return
         self._hosts[host] += 1
+        CALLER_ADDRESS.set(host)
         try:
             keep_alive(stream)
             with trio.fail_after(GREETING_SECONDS_MAX):
-                channel = await self._greet(stream)
+                channel, secure = await self._greet(stream)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
-                await Calls(channel, answer, nursery, self._waiting, self._datacenter).run()
+                checked = partial(_answer_by_role, answer, secure)
+                await Calls(channel, checked, nursery, self._waiting, self._datacenter).run()
                 nursery.cancel_scope.cancel()
         except* FAULTS as group:
             error = first_error(group)
@@ -135,7 +141,7 @@ class Serving:
             return f"{self._per_host_max} connections from {host}"
         return ""
 
-    async def _greet(self, raw: trio.SocketStream) -> Channel:
+    async def _greet(self, raw: trio.SocketStream) -> tuple[Channel, Stream]:
         magic = bytearray()
         while len(magic) < len(MAGIC):
             chunk = await raw.receive_some(len(MAGIC) - len(magic))
@@ -157,7 +163,7 @@ class Serving:
             await channel.flush()
             raise
         channel.put(self._hello)
-        return channel
+        return channel, stream
 
     def _check(self, hello: Hello, stream: Stream) -> None:
         """Raise `ProtocolError` unless the caller is accepted."""
@@ -167,7 +173,13 @@ class Serving:
                 f"{self._hello.cluster!r}; the caller speaks version {hello.version} and asks for "
                 f"cluster {hello.cluster[:64]!r}"
             )
-        check_names(stream, self._claims(hello))
+        if self._claims is not None:
+            check_names(stream, self._claims(hello))
+        elif hello.name:
+            check_role(stream, AGENT_ROLES, self._datacenter)
+            check_names(stream, [hello.name])
+        else:
+            check_role(stream, ("user", *AGENT_ROLES), self._datacenter)
 
     async def _secured(self, raw: trio.SocketStream) -> Stream:
         by_tls = await begins_with_tls(raw)
@@ -178,10 +190,17 @@ class Serving:
         if not by_tls:
             channel = Channel(raw, frame_bytes_max=HELLO_BYTES_MAX)
             await channel.receive()  # closing with unread data would reset the connection
-            channel.put(Failure(0, "bad-request", "the agent requires TLS: give certificates"))
+            channel.put(Failure(0, "bad-request", TLS_REQUIRED))
             await channel.flush()
             raise ProtocolError("the caller does not use TLS, this agent does: set it up there")
         return await self._trust.accept(raw)
+
+
+def _answer_by_role(answer: Answer, stream: Stream, request: Request[Any], *, direct: bool) -> Any:
+    """Let only servers join Raft: they need no token for it, so their certificate must do."""
+    if type(request) is Join:
+        check_role(stream, ("server",))
+    return answer(request, direct=direct)
 
 
 class Calls:

@@ -26,10 +26,11 @@ from enum import Enum
 
 from attrs import define, evolve, field, frozen
 
+from catalog.config import SERVERS_MAX
 from catalog.values.autopilot import Rules
 from quorum.core.messages import Members
 
-VOTERS_MAX = 9
+VOTERS_MAX = SERVERS_MAX
 """More voters make each write slower, without any useful gain in safety."""
 
 

@@ -229,7 +229,8 @@ class Autopilot:
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
         age = self._replica.age
-        since = "" if isinf(age) else f" for {age:.0f} s"
+        uptime = trio.current_time() - self._begun
+        since = f" since this one started {uptime:.0f} s ago" if isinf(age) else f" for {age:.0f} s"
         voters = self._members.voters
         missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
         return (
@@ -266,7 +267,8 @@ class Autopilot:
                     break
                 members, why = decision
                 removes = set(self._members.everyone) - set(members.everyone)
-                log.log(logging.WARNING if removes else logging.INFO, "autopilot: %s", why)
+                lost = any(self._standing(name) is Standing.LOST for name in removes)
+                log.log(logging.WARNING if lost else logging.INFO, "autopilot: %s", why)
                 await self._change(members)
         return self.rules.rules.interval
 

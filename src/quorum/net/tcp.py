@@ -39,10 +39,11 @@ from quorum.net.connection import (
 from quorum.net.framing import FRAME_BYTES_MAX, FrameReader, frame
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer
-from quorum.net.tls import Tls, certificate_names
+from quorum.net.tls import Tls
 from quorum.net.wire import Hello, Purpose, decode, encode, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
+from quorumkit.certificates import certificate_names
 
 __all__ = ["MAGIC", "TcpLinks"]
 

@@ -14,7 +14,6 @@ a snapshot has a receipt, so missing data is noticed anyway.
 
 from __future__ import annotations
 
-import ssl
 from logging import WARNING
 from os import PathLike
 
@@ -24,9 +23,7 @@ from attrs import field, frozen
 from quorum.errors import ConfigError, ProtocolError
 from quorum.log import tell
 from quorum.net.connection import MAGIC, TLS_HANDSHAKE, SecureStream, read_magic, tune
-from quorumkit.certificates import Certificates
-
-_ALTERNATIVE_NAMES = "DNS", "URI"
+from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
 
 @frozen
@@ -69,7 +66,7 @@ class Tls:
         tune(stream)
         await stream.send_all(MAGIC)
         secure = trio.SSLStream(stream, self._certificates.client_context(), https_compatible=True)
-        await shake_hands(secure)
+        await shake_hands(secure, ProtocolError)
         names = certificate_names(secure)
         if name not in names:
             raise ProtocolError(
@@ -92,26 +89,5 @@ class Tls:
             server_side=True,
             https_compatible=True,
         )
-        await shake_hands(secure)
+        await shake_hands(secure, ProtocolError)
         return secure
-
-
-def certificate_names(stream: SecureStream) -> tuple[str, ...]:
-    """Return the names in the other end's certificate."""
-    pairs = (stream.getpeercert() or {}).get("subjectAltName", ())
-    return tuple(name for kind, name in pairs if kind in _ALTERNATIVE_NAMES)
-
-
-async def shake_hands(stream: SecureStream) -> None:
-    """Do the TLS handshake, or raise `ProtocolError` with the reason for its failure."""
-    try:
-        await stream.do_handshake()
-    except trio.BrokenResourceError as error:
-        cause = error.__cause__
-        if isinstance(cause, ssl.SSLCertVerificationError):
-            what = f"its certificate is not accepted: {cause.verify_message}"
-        elif isinstance(cause, ssl.SSLEOFError) or not isinstance(cause, ssl.SSLError):
-            what = "it closed the connection; it may not use TLS, see its log"
-        else:
-            what = f"{cause.reason or cause}"
-        raise ProtocolError(f"no TLS with the other end: {what}") from error

@@ -9,7 +9,7 @@ import logging
 import os
 
 import trio
-from attrs import frozen
+from attrs import field, frozen
 
 from quorumkit.addresses import format_address
 from quorumkit.event_log import log_event
@@ -25,6 +25,11 @@ from rumor.wire.sealing import Sealer
 
 log = logging.getLogger("rumor")
 
+MISMATCH_SECONDS = 60.0
+"""The shortest time between two warnings about the key of one host."""
+MISMATCHES_MAX = 16
+"""The number of hosts that get such a warning in this time."""
+
 
 @frozen
 class DatagramTransport:
@@ -35,6 +40,8 @@ class DatagramTransport:
     wire: Wire
     sealer: Sealer | None
     traffic: Traffic
+    _warned: dict[str, float] = field(factory=dict, init=False)
+    """When each host was reported by `warn_of_key`."""
 
     def send(self, effect: Send) -> None:
         """Send a datagram. If the system does not take it, it is lost, as on any link."""
@@ -60,6 +67,16 @@ class DatagramTransport:
                 self._drop(source, error)
         return received
 
+    def warn_of_key(self, host: str) -> None:
+        """Log that no key decrypts a host's message, unless that was logged recently."""
+        now, warned = trio.current_time(), self._warned
+        for old in [one for one, time in warned.items() if now - time >= MISMATCH_SECONDS]:
+            del warned[old]
+        if host not in warned and len(warned) < MISMATCHES_MAX:
+            warned[host] = now
+            text = "%(agent)s: cannot decrypt gossip from %(peer)s: its key or cluster name differs"
+            log_event(log, logging.WARNING, "key_mismatch", text, agent=self.name, peer=host)
+
     def _open(self, sealer: Sealer, data: bytes, source: Address) -> bytes | None:
         opened = sealer.open(data, source)
         if opened.to is not None:
@@ -80,6 +97,7 @@ class DatagramTransport:
                 self.traffic.datagrams_replayed += 1
             case NotAuthentic():
                 self.traffic.datagrams_unauthentic += 1
+                self.warn_of_key(source[0])
             case ForeignCluster():
                 self.traffic.datagrams_foreign += 1
             case _:

@@ -16,7 +16,7 @@ from quorumkit.event_log import log_event
 from rumor.config import Config
 from rumor.core.effects import SendRequest
 from rumor.core.messages import Address, Refusal, Refused, Reply, Request
-from rumor.errors import ProtocolError
+from rumor.errors import NotAuthentic, ProtocolError
 from rumor.trio.datagrams import DatagramTransport
 from rumor.trio.streams import ask, receive_request, send_reply
 
@@ -60,6 +60,7 @@ class StreamTransport:
         self._wire = datagrams.wire
         self._sealer = datagrams.sealer
         self._traffic = datagrams.traffic
+        self._warn_of_key = datagrams.warn_of_key
         self._config = config
         self._answer = answer
         self._opening = trio.CapacityLimiter(config.exchanges_max)
@@ -119,9 +120,14 @@ class StreamTransport:
 
     async def _serve(self, stream: trio.abc.Stream) -> None:
         bytes_max, sealer = self._config.stream_bytes_max, self._sealer
-        request, bound = await receive_request(
-            stream, self._wire, bytes_max=bytes_max, sealer=sealer
-        )
+        try:
+            request, bound = await receive_request(
+                stream, self._wire, bytes_max=bytes_max, sealer=sealer
+            )
+        except NotAuthentic:
+            socket = getattr(stream, "socket", None)
+            self._warn_of_key("a member" if socket is None else socket.getpeername()[0])
+            raise
         reply = self._answer(request)
         await send_reply(stream, self._wire, reply, bound=bound, sealer=sealer)
 

@@ -46,7 +46,7 @@ def test_whatever_is_no_address_is_refused(text):
         ({"bind": "8300"}, "bind must be host:port"),
         ({"bind": "127.0.0.1:70000"}, "bind must be host:port"),
         ({"bind": "::1:8300"}, "in brackets"),
-        ({"bind": "0.0.0.0:8300"}, "say in advertise"),
+        ({"bind": "0.0.0.0:8300"}, "set advertise"),
         ({"join": "127.0.0.1:8300"}, "must be a sequence"),
         ({"join": ["nowhere"]}, "join must be host:port"),
         ({"server": True}, "needs bootstrap_expect"),

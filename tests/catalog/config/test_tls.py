@@ -1,4 +1,4 @@
-"""Who is let in: certificates, roles, keys of gossip, and how many connections."""
+"""Admission to the agent's port: certificates, roles, gossip keys and connection limits."""
 
 from __future__ import annotations
 
@@ -13,22 +13,24 @@ import pytest
 import trio
 import trustme
 
+import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
 from catalog.config.agent import parse_address
-from catalog.errors import ConfigError
+from catalog.errors import ConfigError, StartError
 from catalog.requests.datacenters import Datacenters
 from catalog.requests.operator import Peers
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import MAGIC
+from catalog.server.raft_tls import ServersOnly
 from catalog.values.autopilot import Rules
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
-from quorum.net.tls import certificate_names
+from quorumkit.certificates import certificate_names
 
 RULES = Rules(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
-ROLE = "server.dc1.catalog"
+ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catalog"
 
 
 @pytest.fixture
@@ -52,7 +54,7 @@ def issue(tmp_path: Path) -> Callable[..., dict[str, Any]]:
 @pytest.fixture
 def unchecked(monkeypatch):
     """An intruder does not check its own certificate."""
-    monkeypatch.setattr(Trust, "check_own", lambda _self, _names: None)
+    monkeypatch.setattr(Trust, "check_own", lambda _self: None)
 
 
 def trust_of(settings) -> Trust:
@@ -68,9 +70,9 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
         servers[name] = await agents.start_server(
             name, bootstrap_expect=3, join=join, **issue(name, ROLE)
         )
-    client = await agents.start("c1", join=[servers["s2"].address], **issue("c1"))
+    client = await agents.start("c1", join=[servers["s2"].address], **issue("c1", CLIENT))
     await client.register(Service("web"))
-    async with connect(client.address, trust=trust_of(issue("user"))) as user:
+    async with connect(client.address, trust=trust_of(issue(USER))) as user:
         assert ["web"] == [one.service.id for one in (await user.lookup("web")).instances]
 
     assert "neither secret nor authentic" not in caplog.text
@@ -84,7 +86,7 @@ async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
     for address, trust, says in (
         (server.address, None, "the caller does not use TLS, this agent does"),
         (server.address, None, "the agent requires TLS"),
-        (plain.address, trust_of(issue("user")), "the caller uses TLS, this agent does not"),
+        (plain.address, trust_of(issue(USER)), "the caller uses TLS, this agent does not"),
         (server.address, trust_of(issue("x", authority="theirs")), "not accepted"),
     ):
         caplog.clear()
@@ -95,7 +97,8 @@ async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
 
 
 @pytest.mark.parametrize(
-    ("certificate", "says"), [(("s2",), "not for a server"), (("s9", ROLE), "not for s2")]
+    ("certificate", "says"),
+    [(("s2", CLIENT), "lacks the name server."), (("s9", ROLE), "lacks the name s2")],
 )
 async def test_a_clients_certificate_is_no_servers(
     agents, issue, eventually, caplog, unchecked, certificate, says
@@ -115,7 +118,7 @@ async def test_a_clients_certificate_is_no_servers(
     await eventually(is_said)
     await trio.sleep(1.0)  # three times what a healthy server needs to become a voter
     report = await first.ask(Peers())
-    assert ["s1"] == [peer.name for peer in report.peers if peer.voter]
+    assert ["s1"] == [peer.name for peer in report.peers]
 
 
 @pytest.mark.parametrize(
@@ -128,7 +131,7 @@ async def test_a_clients_certificate_is_no_servers(
 )
 def test_a_server_looks_at_its_own_certificate(issue, names, authority, says):
     """Else only the logs of other servers would say what is wrong with it."""
-    settings = {**issue(*names, authority=authority), "tls_ca": issue("user")["tls_ca"]}
+    settings = {**issue(*names, authority=authority), "tls_ca": issue(USER)["tls_ca"]}
     server = AgentConfig("s1", server=True, bootstrap_expect=1, **settings)
     with pytest.raises(ConfigError, match=says):
         server.trust()
@@ -136,9 +139,9 @@ def test_a_server_looks_at_its_own_certificate(issue, names, authority, says):
 
 async def test_agents_give_their_requests_to_servers_only(agents, issue, unchecked):
     """One that calls itself a server by gossip, and cannot prove it, is not asked."""
-    fake = await agents.start("f1", server=True, bootstrap_expect=1, **issue("f1"))
-    client = await agents.start("c1", join=[fake.address], hold=0.5, **issue("c1"))
-    with pytest.raises(NoServers, match="not for a server"):
+    fake = await agents.start("f1", server=True, bootstrap_expect=1, **issue("f1", CLIENT))
+    client = await agents.start("c1", join=[fake.address], hold=0.5, **issue("c1", CLIENT))
+    with pytest.raises(NoServers, match="lacks the name server"):
         await client.get("key")
 
 
@@ -201,7 +204,7 @@ async def test_certificates_are_renewed_while_it_runs(agents, issue):
     """New connections see the new one; files that do not fit change nothing."""
     files = issue("s1", ROLE)
     server = await agents.start_server("s1", bootstrap_expect=1, **files)
-    user = trust_of(issue("user"))
+    user = trust_of(issue(USER))
 
     async def names() -> tuple[str, ...]:
         host, port = server.address.split(":")
@@ -239,7 +242,7 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
 
     await eventually(are_met)
     await here.at("dc2").put("k", b"v")
-    with pytest.raises(NoPath, match=r"not for a server .* lacks the name server\.dc3\.catalog"):
+    with pytest.raises(NoPath, match=r"lacks the name server\.dc3\.catalog"):
         await here.at("dc3").put("k", b"v")
 
 
@@ -251,5 +254,47 @@ async def test_with_another_certificate_nobody_speaks_as_a_server_of_a_data_cent
     server = await agents.start("s1", server=True, bootstrap_expect=1, **WAN, **issue("s1", ROLE))
     trust = trust_of(issue(*names))
     async with open_connections(cluster="default/*", name="s9.dc1", trust=trust) as connections:
-        with pytest.raises(Unreachable, match=f"the certificate there is for {names[0]}.* lacks"):
+        with pytest.raises(Unreachable, match=f"the certificate is for {names[0]}.* lacks"):
             await connections.check(parse_address(server.address_wan))
+
+
+@pytest.mark.parametrize(
+    ("caller", "names"),
+    [("", ("ann",)), ("", ("user.dc2.catalog",)), ("c1", ("c1", USER)), ("c1", ("c2", CLIENT))],
+)
+async def test_a_caller_needs_its_role_in_this_data_centre(agents, issue, caller, names):
+    """A signature of the authority is not enough, and a user is not an agent."""
+    server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
+    async with open_connections(cluster="", name=caller, trust=trust_of(issue(*names))) as others:
+        with pytest.raises(Unreachable, match="it lacks the name"):
+            await others.check(parse_address(server.address))
+
+
+async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unchecked):
+    """That user would learn the tokens in them."""
+    fake = await agents.start("c1", **issue("c1", USER))
+    with pytest.raises(NoServers, match="it lacks the name"):
+        async with connect(fake.address, trust=trust_of(issue(USER))):
+            pass
+
+
+async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked):
+    """Not even if its certificate has the expected name."""
+    fake = await agents.start("s2", server=True, bootstrap_expect=1, **issue("s2", CLIENT))
+    own = trust_of(issue("s1", ROLE))
+    async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:
+        with pytest.raises(quorum.ProtocolError, match="lacks the name server"):
+            await ServersOnly(own.cert, own.key, own.ca, ROLE).dial(stream, "s2")
+
+
+async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, issue):
+    """Both have the same certificate, which is not a server's."""
+    server = await agents.start("s1", server=True, bootstrap_expect=1, **issue("s1", ROLE))
+    settings = {"join": [server.address], **issue("c1", CLIENT)}
+    first = await agents.start("c1", **settings)
+    await first.register(Service("web"))
+    with pytest.raises(StartError, match=first.address):
+        async with agents.open("c1", **settings):
+            pass
+    await first.unique_name.check(starting=False)
+    assert 1 == len((await first.lookup("web")).instances)

@@ -1,12 +1,11 @@
 """The `catalog` command.
 
-`arguments` says what can be asked, `catalog.interfaces.cli.exit_status` how it ends; `serve` runs
-an agent, `lock` a program under a lock, `catalog.interfaces.demo` shows what the whole can take,
-`offline` needs nobody; all the other files ask an agent.
+`arguments` defines the command line, and `MODULES` names the module that runs each command.
 """
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -30,6 +29,8 @@ MODULES = {
     "services": "registering",
     "session": "sessions",
     "watch": "watch",
+    "tls": "tls",
+    "keygen": "offline",
     "validate": "offline",
     "completion": "offline",
     "version": "offline",
@@ -50,7 +51,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not isinstance(first_error(problem), KeyboardInterrupt):
             raise
         return 128 + signal.SIGINT
-    except BrokenPipeError:  # whoever read our output has gone: nothing is left to say
+    except BrokenPipeError:  # the reader of the output has exited
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return FAILED
 
@@ -58,6 +59,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _run(arguments: Sequence[str] | None) -> int:
     options = parse(arguments)
     name = MODULES.get(options.command, "queries")
-    module = import_module(f"catalog.interfaces.cli.{name}")
+    gc.disable()  # imports leave almost no garbage, and the search for it delays each command
+    try:
+        module = import_module(f"catalog.interfaces.cli.{name}")
+    finally:
+        if arguments is None:  # the command has this process to itself
+            gc.freeze()
+        gc.enable()
     status: int | None = module.run(options)
     return DONE if status is None else status

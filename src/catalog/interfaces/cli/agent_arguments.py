@@ -1,4 +1,4 @@
-"""The command line of `catalog agent`; `catalog.interfaces.cli.serve` does what it asks for."""
+"""The command line of `catalog agent`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,11 @@ def add_commands(commands: Any) -> None:
         "agent",
         "run an agent until SIGINT or SIGTERM; then a client leaves, a server stops",
         epilog="""\
-One address carries everything: TCP for consensus, gossip exchanges and questions, UDP for gossip.
-A second signal ends the agent at once. A server that stops hands over leadership and stays a voter;
-`catalog leave` makes any agent leave for good.
+Raft, gossip and requests share one port (TCP and UDP). TLS, gossip encryption and access control
+are set in the configuration file: see docs/production.md and docs/settings.md.
+
+A second signal ends the agent at once. A server that stops transfers leadership and stays a voter;
+`catalog leave` makes any agent leave the cluster.
 
 examples:
   catalog agent --dev
@@ -42,11 +44,12 @@ examples:
         "--config",
         type=Path,
         metavar="FILE",
-        help="settings and services, as TOML, in place of all other flags; read again at SIGHUP",
+        help="settings and services, as TOML, instead of all other flags; SIGHUP reloads it",
     )
     agent.add_argument(
-        "--dev", action="store_true", help="one server, in memory: no other flag of a server's"
+        "--dev", action="store_true", help="run a single server in memory, for development"
     )
+    agent.add_argument("--log-json", action="store_true", help="log one JSON object per line")
     agent.add_argument(
         "--log-level",
         choices=("debug", "info", "warning", "error"),
@@ -57,18 +60,20 @@ examples:
 
 
 def _add_server_flags(agent: argparse.ArgumentParser) -> None:
-    agent.add_argument("--server", action="store_true", help="take part in consensus")
+    agent.add_argument(
+        "--server", action="store_true", help="run a server, which takes part in Raft"
+    )
     agent.add_argument(
         "--bootstrap-expect",
         type=count,
         metavar="N",
-        help="with --server, when the cluster is new: wait for N servers (1, 3, 5), then begin",
+        help="the number of servers that found a new cluster together: 1, 3 or 5",
     )
     agent.add_argument(
         "--data-dir",
         type=Path,
         metavar="DIR",
-        help="where a server keeps its log, and an agent its registrations; without it all is lost",
+        help="the directory for the Raft log and registrations (default: keep them in memory)",
     )
 
 
@@ -109,7 +114,7 @@ def _add_gossip_flags(agent: argparse.ArgumentParser) -> None:
         "--cluster",
         default="default",
         metavar="NAME",
-        help="agents of another cluster's name are refused (default: %(default)s)",
+        help="agents with another cluster name are refused (default: %(default)s)",
     )
 
 
@@ -118,13 +123,13 @@ def _add_wan_flags(agent: argparse.ArgumentParser) -> None:
         "--bind-wan",
         type=address,
         metavar="HOST:PORT",
-        help="where a server meets those of other data centres, TCP and UDP (default: it does not)",
+        help="the address for servers of other data centres, TCP and UDP (default: none)",
     )
     agent.add_argument(
         "--advertise-wan",
         type=address,
         metavar="HOST:PORT",
-        help="where they reach it, if not at --bind-wan",
+        help="where other data centres reach this server, if not at --bind-wan",
     )
     agent.add_argument(
         "--retry-join-wan",
@@ -132,7 +137,7 @@ def _add_wan_flags(agent: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="HOST:PORT",
-        help="--bind-wan of a server elsewhere, tried for ever; may be repeated, one is enough",
+        help="the WAN address of a server in another data centre; may be repeated",
     )
 
 
@@ -141,13 +146,13 @@ def _add_interface_flags(agent: argparse.ArgumentParser) -> None:
         "--http",
         type=lambda text: text if text.startswith(UNIX) else address(text),
         metavar="HOST:PORT",
-        help="answer Consul's HTTP API here: usually 127.0.0.1:8500, or unix://PATH (extra: http)",
+        help="serve Consul's HTTP API here: usually 127.0.0.1:8500, or unix://PATH (extra: http)",
     )
     agent.add_argument(
         "--dns",
         type=address,
         metavar="HOST:PORT",
-        help="answer DNS here, UDP and TCP, 127.0.0.1:8600 by custom (extra: dns)",
+        help="serve DNS here (UDP and TCP), usually 127.0.0.1:8600 (extra: dns)",
     )
     agent.add_argument(
         "--dns-recursor",
@@ -155,5 +160,5 @@ def _add_interface_flags(agent: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="HOST:PORT",
-        help="whom to ask for other domains; may be repeated (default: they are refused)",
+        help="a resolver for other domains; may be repeated (default: they are refused)",
     )

@@ -1,4 +1,4 @@
-"""The command line: what can be asked, and the help that says so."""
+"""The parser of the whole command line, with its help texts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from catalog.interfaces.cli import (
     operating_arguments,
     service_arguments,
 )
-from catalog.interfaces.cli.parser import Formatter, Parser, add_command, seconds
+from catalog.interfaces.cli.parser import Formatter, Parser, add_command, add_verbs, count, seconds
 
 __all__ = ["build_parser", "parse", "version_line"]
 
@@ -29,13 +29,13 @@ examples:
   catalog agent --server --bootstrap-expect 3 --data-dir /var/lib/catalog \\
       --bind 10.0.0.1:8300 --join 10.0.0.2:8300 one of three servers
   catalog kv put greeting hello && catalog kv get greeting
-  catalog watch web                             what comes and goes, as it happens
+  catalog watch web                             follow the instances of a service
   catalog lock jobs/nightly ./nightly.sh        run a program while holding a lock
 
 exit status:
-  0 done; 1 it could not be done, or the demo's checks failed; 2 wrong usage; 3 the agent
+  0 success; 1 the command failed; 2 wrong usage; 3 the agent
   could not start; 4 no agent answers; 5 the lock was not free in time; 6 the lock was lost;
-  129, 130, 143 interrupted (SIGHUP, SIGINT, SIGTERM); `catalog lock` ends as its program does
+  129, 130, 143 interrupted (SIGHUP, SIGINT, SIGTERM); `catalog lock` returns its program's status
 """
 
 
@@ -56,10 +56,10 @@ class PrintVersion(argparse.Action):
 
 
 def build_parser() -> argparse.ArgumentParser:
-    """Return the parser of the whole command; `command` names what was asked."""
+    """Return the parser of the whole command; `command` names the subcommand."""
     parser = Parser(
         prog="catalog",
-        description="A service registry: agents, and questions to them.",
+        description="Run and query the agents of a service registry.",
         epilog=EPILOG,
         formatter_class=Formatter,
         allow_abbrev=False,
@@ -76,17 +76,50 @@ def build_parser() -> argparse.ArgumentParser:
     operating_arguments.add_commands(commands)
     access_arguments.add_commands(commands)
     _add_demo(commands)
+    _add_tls(commands)
     _add_offline(commands)
     return parser
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """Return what was asked; raise `Failure` for what makes no sense."""
+    """Return the options; raise `Failure` if they are invalid."""
     return build_parser().parse_args(arguments)
 
 
+def _add_tls(commands: Any) -> None:
+    create = add_command(
+        add_verbs(add_command(commands, "tls", "create certificates (extra: encryption)")),
+        "create",
+        "create a certificate authority, or create or renew certificates that it signs",
+        epilog="""\
+examples:
+  catalog tls create ca                   ca.pem and ca.key
+  catalog tls create server s1 s2 s3      s1.pem, s1.key and so on
+  catalog tls create client c1            for a client agent
+  catalog tls create user shop            for an application or a person
+
+To renew a certificate, repeat its command. An existing key is kept; delete it to get a new one.
+""",
+    )
+    roles = ("ca", "server", "client", "user")
+    create.add_argument("role", choices=roles, metavar="ROLE", help=", ".join(roles))
+    create.add_argument("names", metavar="NAME", nargs="*", default=[], help="of an agent or user")
+    create.add_argument(
+        "--directory", type=Path, default=Path(), metavar="DIR", help="of all files (default: .)"
+    )
+    create.add_argument("--datacenter", default="dc1", metavar="NAME", help="(default: dc1)")
+    create.add_argument("--days", type=count, metavar="N", help="validity (default: 365; ca: 3650)")
+    create.add_argument(
+        "--host",
+        action="append",
+        default=[],
+        help="a host name or IP address for HTTPS clients, besides localhost; may be repeated",
+    )
+
+
 def _add_offline(commands: Any) -> None:
-    validate = add_command(commands, "validate", "check a configuration file; asks nobody")
+    add_command(commands, "keygen", "print a new gossip encryption key")
+    validate = add_command(commands, "validate", "check a configuration file and its certificate")
     validate.add_argument("file", type=Path, metavar="FILE")
     completion = add_command(
         commands,
@@ -106,7 +139,7 @@ def _add_demo(commands: Any) -> None:
     demo = add_command(
         commands,
         "demo",
-        "run a cluster of real processes, kill some of them, and check what became of the data",
+        "run a cluster of real processes, kill some of them, and check that no data is lost",
         epilog="""\
 Three servers and a client agent start on free loopback ports, each with its own data directory;
 providers offer a service over HTTP, a consumer calls those it finds, writers write keys. Then the

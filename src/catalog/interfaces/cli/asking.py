@@ -1,4 +1,4 @@
-"""Asking an agent one thing: connect, ask, and turn what goes wrong into one line."""
+"""Connects a command to an agent, and turns errors into one line and an exit status."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ from typing import TypeVar
 import trio
 
 import catalog
-from catalog.interfaces.cli.exit_status import FAILED, NO_AGENT, Failure, sentence
-from catalog.interfaces.cli.parser import AGENT_VARIABLE, TOKEN_VARIABLE
+from catalog.interfaces.cli.exit_status import FAILED, NO_AGENT, USAGE, Failure, sentence
+from catalog.interfaces.cli.local_agent import locate
+from catalog.interfaces.cli.parser import TOKEN_VARIABLE
 from quorumkit.errors import first_error
 
 __all__ = ["ask"]
@@ -24,9 +25,7 @@ def ask(
     question: Callable[[catalog.Catalog, argparse.Namespace], Awaitable[T]],
     options: argparse.Namespace,
 ) -> T:
-    """Put a question to the agent that `options.agent` names; return what it returns.
-
-    It is asked of the data centre that `options.dc` names, if that is given.
+    """Call a function with a client for the agent and data centre in `options`; return its result.
 
     Raises:
         Failure: no agent answers, or the answer is an error.
@@ -41,6 +40,7 @@ def ask(
             there: str | None = options.__dict__.get("dc")
             return await question(client.at(there) if there else client, options)
 
+    locate(options)
     connected: list[bool] = []
     with _failures(options, connected):
         return trio.run(main)
@@ -80,8 +80,15 @@ def _failures(options: argparse.Namespace, connected: list[bool]) -> Iterator[No
             raise
         if connected:
             raise Failure(f"{where}: {sentence(error)}", FAILED) from None
-        raise Failure(
-            f"{where}: no agent answers at {options.agent} ({sentence(error)}); start one "
-            f"(catalog agent --dev), or name another with --agent or {AGENT_VARIABLE}",
-            NO_AGENT,
-        ) from None
+        if not isinstance(error, catalog.NoServers):
+            raise Failure(f"{where}: {sentence(error)}", USAGE) from None
+        raise Failure(f"{where}: {_not_connected(error, options.agent)}", NO_AGENT) from None
+
+
+def _not_connected(error: catalog.NoServers, agent: str) -> str:
+    """Tell an agent that does not run from one that refuses the connection."""
+    cause = error.__cause__
+    if cause is None or isinstance(cause, OSError | trio.TooSlowError):
+        return f"no agent answers at {agent}; start it, or choose another with --config or --agent"
+    why = str(cause) or "it does not accept this certificate; its log has the reason"
+    return f"cannot connect to the agent at {agent}: {why}"

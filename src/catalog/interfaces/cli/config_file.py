@@ -1,44 +1,17 @@
-"""The configuration file: TOML, with the names of `AgentConfig`, and some more.
+"""The agent's configuration file (TOML). docs/settings.md lists the settings.
 
-    name = "s1"
-    server = true
-    data_dir = "/var/lib/catalog"
-    join = ["10.0.0.2:8300"]
-    log_level = "info"
-    http = "127.0.0.1:8500"
-    dns = "127.0.0.1:8600"
-
-    [dns_settings]              # fields of `catalog.interfaces.dns.settings.DnsSettings`
-    recursors = ["10.0.0.1:53"]
-
-    [http_settings]             # fields of `catalog.interfaces.http.settings.HttpSettings`
-    connections_per_client_max = 500
-
-    [acl]                       # fields of `catalog.config.access.AccessConfig`
-    enabled = true
-
-    [autopilot]                 # fields of `catalog.server.autopilot.Rules`
-    stable_seconds = 30
-
-    [[service]]                 # fields of `Service`
-    name = "web"
-    port = 8080
-      [[service.check]]         # of a check, by its type: ttl, http, tcp, udp, grpc, script, alias
-      type = "http"
-      url = "http://127.0.0.1:8080/health"
-      interval = 10
-
-What is in no such place is refused, so that nothing is misspelled in silence.
+Unknown names and values of the wrong type are errors.
 """
 
 from __future__ import annotations
 
 import tomllib
 from collections.abc import Mapping
+from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Final, get_args
 
-from attrs import asdict, field, fields, frozen
+from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import quorum
 import rumor
@@ -50,7 +23,7 @@ from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.values.autopilot import Rules
 from catalog.values.checks import Check
-from catalog.values.model import Service
+from catalog.values.model import Service, ServiceAddress, Status, Weights
 
 __all__ = ["Settings", "change_rules", "load_services", "load_settings", "parse_settings"]
 
@@ -65,23 +38,50 @@ TABLES: Final[Mapping[str, Any]] = {
     "dns_settings": DnsSettings(),
     "http_settings": HttpSettings(),
 }
-"""Values whose fields a table of this name changes."""
+"""The defaults of each table."""
+FILE: Final = "the file"
+TYPES: Final[Mapping[str, tuple[tuple[type, ...], str]]] = {
+    "bool": ((bool,), "true or false"),
+    "int": ((int,), "a whole number"),
+    "float": ((int, float), "a number, without quotes or a unit"),
+    "str": ((str,), "a text in quotes"),
+    "Path": ((str,), "a path in quotes"),
+    "tuple[str, ...]": ((list,), "a list in brackets"),
+    "Mapping[str, str]": ((dict,), "a table"),
+}
+"""For a field's annotation, the TOML values that fit it and their description."""
+CONSUL_NAMES: Final = {
+    "node_name": "name",
+    "node_meta": "meta",
+    "bind_addr": "bind",
+    "advertise_addr": "advertise",
+    "client_addr": "http",
+    "start_join": "join",
+    "ca_file": "tls_ca",
+    "cert_file": "tls_cert",
+    "key_file": "tls_key",
+}
 RELOADED: Final = ("log_level", "services")
-"""What changes while the agent runs; besides, the files of TLS are read again."""
+"""The settings that a reload applies."""
 
 
 @frozen
 class Settings:
-    """All that a configuration file says."""
+    """The contents of a configuration file."""
 
     config: AgentConfig
     services: tuple[Service, ...] = ()
     """To register when the agent starts."""
     log_level: str = field(default="info")
+    """`debug`, `info`, `warning` or `error`."""
+    log_json: bool = False
+    """Log one JSON object per line instead of text."""
     http: str | None = None
+    """`host:port` or `unix://PATH` for Consul's HTTP API, usually `127.0.0.1:8500`."""
     https: str | None = field(default=None, kw_only=True)
     """`host:port` for the HTTP API with TLS; `[http_settings]` names the certificates."""
     dns: str | None = None
+    """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
 
@@ -120,11 +120,16 @@ class Settings:
         return (*names, *own)
 
 
+OWN: Final = tuple(one.name for one in fields(Settings) if one.name not in ("config", "services"))
+"""The names in the file that are not fields of `AgentConfig`."""
+TOP_LEVEL: Final = {*OWN, "service", *(one.name for one in fields(AgentConfig))}
+
+
 def load_settings(path: Path) -> Settings:
     """Read a configuration file.
 
     Raises:
-        ConfigError: it is not there, or makes no sense; the message names it.
+        ConfigError: the file is unreadable or invalid.
 
     """
     try:
@@ -136,10 +141,10 @@ def load_settings(path: Path) -> Settings:
 
 
 def load_services(path: Path) -> tuple[Service, ...]:
-    """Read a file that has nothing but services, as a configuration file has them.
+    """Read a file that contains only `[[service]]` tables.
 
     Raises:
-        ConfigError: it is not there, or makes no sense; the message names it.
+        ConfigError: the file is unreadable or invalid.
 
     """
     try:
@@ -155,29 +160,30 @@ def load_services(path: Path) -> tuple[Service, ...]:
 
 
 def parse_settings(text: str) -> Settings:
-    """Read the text of a configuration file; raise `ValueError` if it makes no sense."""
+    """Read the text of a configuration file; raise `ValueError` if it is invalid."""
     table = tomllib.loads(text)
     for name, usual in TABLES.items():
         if name in table:
             table[name] = _changed(usual, table[name], f"[{name}]")
-    rest: dict[str, Any] = {
-        name: table.pop(name)
-        for name in ("log_level", "http", "https", "dns", "dns_settings", "http_settings")
-        if name in table
-    }
+    rest = {name: table.pop(name) for name in OWN if name in table}
     services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
-    config = _made(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, "the file")
-    return Settings(config, services, **rest)
+    config = _made(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
+    settings: Settings = _made(Settings, {"config": config, "services": services, **rest}, FILE)
+    return settings
 
 
 def change_rules(rules: Rules, text: str) -> Rules:
-    """Return rules as lines of `[autopilot]` change them; raise `ValueError` for nonsense."""
+    """Apply lines of `[autopilot]` to the rules; raise `ValueError` if they are invalid."""
     changed: Rules = _changed(rules, tomllib.loads(text), "[autopilot]")
     return changed
 
 
 def _service(table: dict[str, Any]) -> Service:
     checks = [_check(one) for one in _tables(table.pop("check", []), "service.check")]
+    if "weights" in table:
+        table["weights"] = _made(Weights, table["weights"], "weights")
+    if isinstance(addresses := table.get("tagged_addresses"), dict):
+        addresses |= {tag: _made(ServiceAddress, one, tag) for tag, one in addresses.items()}
     service: Service = _made(Service, {**table, "checks": checks}, "[[service]]")
     return service
 
@@ -186,6 +192,8 @@ def _check(table: dict[str, Any]) -> Check:
     kind = CHECKS.get(str(table.pop("type", "")))
     if kind is None:
         raise ConfigError(f"[[service.check]]: type must be one of {', '.join(CHECKS)}")
+    if "status" in table:
+        table["status"] = Status(table["status"])
     check: Check = _made(kind, table, "[[service.check]]")
     return check
 
@@ -198,21 +206,39 @@ def _tables(value: object, name: str) -> list[dict[str, Any]]:
 
 def _changed(value: Any, table: object, where: str) -> Any:
     """Return a value with the fields that a table names changed."""
-    if isinstance(table, dict):
-        table = {**asdict(value, recurse=False), **table}
-    return _made(type(value), table, where)
+    return _made(type(value), table, where, asdict(value, recurse=False))
 
 
-def _made(kind: Any, table: object, where: str) -> Any:
+def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None = None) -> Any:
     """Build a value from a table; a table's keys are the value's fields."""
     if not isinstance(table, dict):
         raise ConfigError(f"{where} must be a table")
     names = {one.name for one in fields(kind) if one.init}
     if unknown := sorted(table.keys() - names):
-        raise ConfigError(
-            f"{where} has no setting {unknown[0]!r}; there are: {', '.join(sorted(names))}"
-        )
+        advice = _advice(unknown[0], TOP_LEVEL if where == FILE else names)
+        raise ConfigError(f"{where} has no setting {unknown[0]!r}; {advice}")
+    for one in fields(kind):
+        if one.name in table:
+            _check_type(one, table[one.name], where)
+        elif one.default is NOTHING and not defaults:
+            raise ConfigError(f"{where} lacks the setting {one.name!r}")
     try:
-        return kind(**table)
+        return kind(**(defaults or {}) | table)
     except (TypeError, ValueError, quorum.ConfigError, rumor.ConfigError) as error:
         raise ConfigError(f"{where}: {error}") from error
+
+
+def _advice(unknown: str, names: set[str]) -> str:
+    """Return what to write instead of an unknown name."""
+    listing = f"there are: {', '.join(sorted(names))}"
+    if unknown in TOP_LEVEL:
+        return f"if it is meant for the agent, move it above the first [table]; {listing}"
+    similar = get_close_matches(CONSUL_NAMES.get(unknown, unknown), names, n=1)
+    return f"did you mean {similar[0]!r}?" if similar else listing
+
+
+def _check_type(setting: Attribute[Any], value: object, where: str) -> None:
+    kinds, description = TYPES.get(str(setting.type).removesuffix(" | None"), ((), ""))
+    if kinds and type(value) not in kinds:
+        hint = " (seconds); addresses belong in join" if setting.name == "retry_join" else ""
+        raise ConfigError(f"{where}: {setting.name} must be {description}{hint}")

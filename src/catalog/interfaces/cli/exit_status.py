@@ -1,18 +1,4 @@
-"""How the `catalog` command ends: one line for a person, one number for a script.
-
-0    done
-1    it could not be done, or the demo's own checks failed; the line says what and why
-2    the command line makes no sense; nothing was done
-3    the agent could not start: its port, its data directory, whom it should join
-4    no agent answers at the address given
-5    `catalog lock`: the lock was not free in time; nothing was run
-6    `catalog lock`: the lock was lost, and the program that ran under it was ended
-126  `catalog lock`: the program cannot be started
-127  `catalog lock`: there is no such program; nothing was locked
-130  interrupted by SIGINT (143 by SIGTERM, 129 by SIGHUP), after clearing away
-
-`catalog lock` ends with its program's own status otherwise: 128 + N where signal N ended it.
-"""
+"""Exit statuses and error messages of the `catalog` command; docs/settings.md lists the former."""
 
 from __future__ import annotations
 
@@ -37,7 +23,7 @@ NOT_STARTABLE, NO_PROGRAM = 126, 127
 
 
 class Failure(Exception):
-    """The end of a command, as a sentence and an exit status."""
+    """Ends a command with an error message and an exit status."""
 
     def __init__(self, sentence: str, status: int = FAILED) -> None:
         super().__init__(sentence)

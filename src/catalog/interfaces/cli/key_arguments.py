@@ -18,14 +18,14 @@ from catalog.interfaces.cli.parser import (
 __all__ = ["add_commands"]
 
 LOCK_EPILOG = """\
-Flags come before KEY; what follows it is the program, which is not given to a shell. It finds in
-its environment CATALOG_LOCK_KEY, CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN: the token grows with
-every holder, so whatever the lock guards can refuse one that comes late.
+Write flags before KEY. The program runs without a shell, with CATALOG_LOCK_KEY,
+CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN in its environment. The token is a fencing token: it
+grows with each holder, so the protected resource can refuse an earlier holder.
 
-The lock is kept by a session of this command, and let go of when the program ends. When the lock
-is lost, or at SIGINT, SIGTERM or SIGHUP, the program and its children get SIGTERM, and SIGKILL
-some seconds later. The exit status is the program's (128 + N if signal N ended it); or 5: the lock
-was not free in time, 6: it was lost, 126 and 127: the program cannot be started, is not there.
+The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM or SIGHUP,
+the program and its children get SIGTERM, and SIGKILL five seconds later. The exit status is the
+program's (128 + N after signal N), or 5: the lock was not free in time, 6: the lock was lost,
+126: the program cannot be started, 127: it was not found.
 
 examples:
   catalog lock jobs/nightly ./nightly.sh
@@ -40,7 +40,9 @@ def add_commands(commands: Any) -> None:
     _add_reads(verbs)
     _add_writes(verbs)
     _add_copies(verbs)
-    sessions = add_verbs(add_command(commands, "session", "begin, see, renew and end sessions"))
+    sessions = add_verbs(
+        add_command(commands, "session", "create, show, renew and destroy sessions")
+    )
     _add_sessions(sessions)
     for verb in (*verbs.choices.values(), *sessions.choices.values()):
         add_asking(verb, anywhere=True)
@@ -59,7 +61,7 @@ def _add_reads(verbs: Any) -> None:
     listing = add_command(verbs, "list", "list the keys that begin with a prefix")
     listing.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     listing.add_argument(
-        "--separator", default="", metavar="TEXT", help="roll up what follows TEXT, such as /"
+        "--separator", default="", metavar="TEXT", help="list keys only up to TEXT, such as /"
     )
     add_stale(listing)
 
@@ -74,9 +76,11 @@ def _add_writes(verbs: Any) -> None:
     put.add_argument("--flags", type=index, default=0, metavar="N", help="(default: %(default)s)")
     holding = put.add_mutually_exclusive_group()
     _add_cas(holding, "0: only if there is no such key")
-    for name, what in (("acquire", "and hold it"), ("release", "and let go of it")):
-        holding.add_argument(f"--{name}", metavar="SESSION", help=f"as this session, {what}")
-    delete = add_command(verbs, "delete", "delete a key; one that is gone already is no error")
+    for name, what in (("acquire", "and lock the key"), ("release", "and unlock the key")):
+        holding.add_argument(
+            f"--{name}", metavar="SESSION", help=f"write with this session, {what}"
+        )
+    delete = add_command(verbs, "delete", "delete a key; a missing key is not an error")
     delete.add_argument("key", metavar="KEY")
     delete.add_argument("--recurse", action="store_true", help="all keys that begin with KEY")
     _add_cas(delete, "not with --recurse")
@@ -87,7 +91,7 @@ def _add_copies(verbs: Any) -> None:
     export.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     add_stale(export)
     copied = add_command(
-        verbs, "import", "write the keys that `kv export` printed, here or at Consul"
+        verbs, "import", "import keys from `catalog kv export` or `consul kv export`"
     )
     copied.add_argument("file", metavar="FILE", help="'-' reads standard input")
 
@@ -102,18 +106,18 @@ def _add_cas(parser: Any, zero: str) -> None:
 
 
 def _add_sessions(verbs: Any) -> None:
-    create = add_command(verbs, "create", "begin a session; print its id")
-    create.add_argument("--node", default="", metavar="NAME", help="(default: of the agent asked)")
-    create.add_argument("--name", default="", metavar="TEXT", help="for people")
+    create = add_command(verbs, "create", "create a session and print its ID")
+    create.add_argument("--node", default="", metavar="NAME", help="(default: the agent's node)")
+    create.add_argument("--name", default="", metavar="TEXT", help="a description")
     create.add_argument(
-        "--ttl", type=seconds, metavar="SECONDS", help="ends unless renewed (default: never)"
+        "--ttl", type=seconds, metavar="SECONDS", help="it expires unless renewed (default: never)"
     )
     create.add_argument(
         "--lock-delay",
         type=_delay,
         default=15.0,
         metavar="SECONDS",
-        help="what it held when it was lost stays locked for so long (default: %(default)g)",
+        help="its keys stay locked for this time after it is lost (default: %(default)g)",
     )
     create.add_argument(
         "--behaviour",
@@ -128,7 +132,7 @@ def _add_sessions(verbs: Any) -> None:
     for name, what in (
         ("info", "show a session"),
         ("renew", "keep a session alive for another TTL"),
-        ("destroy", "end a session; one that has ended already is no error"),
+        ("destroy", "destroy a session; a missing session is not an error"),
     ):
         add_command(verbs, name, what).add_argument("id", metavar="ID")
 
@@ -136,7 +140,7 @@ def _add_sessions(verbs: Any) -> None:
 def _add_lock(commands: Any) -> None:
     lock = add_command(commands, "lock", "run a program while holding a lock", epilog=LOCK_EPILOG)
     lock.add_argument(
-        "--slots", type=count, default=1, metavar="N", help="up to N hold it at a time"
+        "--slots", type=count, default=1, metavar="N", help="allow N holders at a time"
     )
     lock.add_argument(
         "--timeout",
@@ -149,13 +153,13 @@ def _add_lock(commands: Any) -> None:
         type=seconds,
         default=15.0,
         metavar="SECONDS",
-        help="without contact for so long the lock is lost (default: %(default)g)",
+        help="the lock is lost after this time without contact (default: %(default)g)",
     )
     lock.add_argument(
-        "--value", default="", metavar="TEXT", help="what the key says (default: host and process)"
+        "--value", default="", metavar="TEXT", help="the key's value (default: host and process)"
     )
     lock.add_argument(
-        "--pass-stdin", action="store_true", help="give our standard input to the program"
+        "--pass-stdin", action="store_true", help="pass standard input to the program"
     )
     add_asking(lock, anywhere=True)
     lock.add_argument("key", metavar="KEY")

@@ -23,13 +23,13 @@ from catalog.values.model import KeyValue
 __all__ = ["run"]
 
 IMPORT_KEYS_MAX = 64
-"""Keys that are imported in one transaction, ..."""
+"""Keys that are imported in one transaction."""
 IMPORT_BYTES_MAX = VALUE_BYTES_MAX
-"""... and their values' bytes, so that it fits into one log entry."""
+"""Size of the values in one transaction, so that it fits into one log entry."""
 
 
 def run(options: argparse.Namespace) -> None:
-    """Do what `options.verb` names."""
+    """Run the subcommand."""
     if options.verb == "delete" and options.recurse and options.cas is not None:
         raise Failure(
             "kv delete: --cas compares one key, --recurse deletes many; use one of them", USAGE
@@ -90,7 +90,7 @@ def _text(value: bytes, *, as_base64: bool) -> str:
 
 
 def _content(options: argparse.Namespace) -> bytes:
-    """Return what is to be written."""
+    """Return the value to write."""
     data: bytes
     if options.value == "-":
         data = sys.stdin.buffer.read()
@@ -114,7 +114,7 @@ def _read(path: Path, verb: str) -> bytes:
 
 
 async def put(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Write a key; by itself, compared, or with the lock on it."""
+    """Write a key, optionally with compare-and-set or a lock."""
     key, value, flags = options.key, options.content, options.flags
     if options.acquire:
         command: Operation = Acquire(key, value, options.acquire, flags=flags)

@@ -2,7 +2,7 @@
 
 The program is the leader of a process group of its own, so that it can be ended with all that it
 has started. It is ended when the lock is lost, and when this command is told to end; the lock is
-let go of only after it has ended.
+released only after it has ended.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from quorumkit.errors import first_error
 __all__ = ["run"]
 
 END_SECONDS: Final = 5.0
-"""Between SIGTERM and SIGKILL; shorter than the lock-delay, during which nobody gets the lock."""
+"""Between SIGTERM and SIGKILL; shorter than the lock-delay, which keeps the key locked."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -43,7 +43,7 @@ def run(options: argparse.Namespace) -> int:
     """Run the program; return its status."""
     line = options.line[1:] if options.line[:1] == ["--"] else options.line
     if not line:
-        raise Failure("lock: say which program is to run; see catalog lock --help", USAGE)
+        raise Failure("lock: name the program to run; see catalog lock --help", USAGE)
     if line[0].startswith("-"):
         raise Failure(f"lock: {line[0]} is no program; write flags before KEY", USAGE)
     if shutil.which(line[0]) is None:
@@ -53,7 +53,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def lock(client: catalog.Catalog, options: argparse.Namespace) -> int:
-    """Wait for the lock, run the program, let go; a signal ends all of it, in this order."""
+    """Wait for the lock, run the program, and release the lock; a signal ends the program."""
     status: list[int] = []
 
     async def hold() -> None:
@@ -62,7 +62,7 @@ async def lock(client: catalog.Catalog, options: argparse.Namespace) -> int:
     with trio.open_signal_receiver(*SIGNALS) as signals:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_obey, signals, nursery.cancel_scope, status)
+                nursery.start_soon(_handle_signals, signals, nursery.cancel_scope, status)
                 await hold()
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as problem:
@@ -73,7 +73,7 @@ async def lock(client: catalog.Catalog, options: argparse.Namespace) -> int:
     return status[0]
 
 
-async def _obey(
+async def _handle_signals(
     signals: AsyncIterator[int], everything: trio.CancelScope, status: list[int]
 ) -> None:
     async for number in signals:
@@ -103,7 +103,7 @@ async def _hold(client: catalog.Catalog, options: argparse.Namespace) -> int:
 
 
 FIRST_SECONDS: Final = 2.0
-"""The least time for asking: a session and one attempt take some messages."""
+"""The shortest timeout: enough to create a session and make one attempt."""
 
 
 async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdin: bool) -> int:

@@ -1,4 +1,4 @@
-"""For those who run the cluster: servers, snapshots, events, keys of gossip, one agent's life."""
+"""Commands for operators: servers, snapshots, events, gossip keys, join, leave and reload."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ import sys
 import attrs
 
 import catalog
+from catalog.interfaces.cli import health
 from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.config_file import change_rules
-from catalog.interfaces.cli.exit_status import FAILED, USAGE, Failure, sentence
-from catalog.interfaces.cli.output import print_json, print_table, say
+from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
+from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
 from catalog.interfaces.cli.queries import consistency
 from catalog.requests import Write
 from catalog.requests.agent import (
@@ -27,10 +27,8 @@ from catalog.requests.agent import (
 from catalog.requests.datacenters import ForceLeaveWan, JoinWan
 from catalog.requests.operator import (
     AskedRules,
-    Health,
     Peers,
     RemovePeer,
-    ServerHealth,
     TransferLeadership,
 )
 from catalog.requests.user_events import Events, FireEvent
@@ -42,12 +40,14 @@ __all__ = ["run"]
 
 
 def run(options: argparse.Namespace) -> None:
-    """Do what `options.command` and `options.verb` name."""
+    """Run the command."""
     match options.command, options.__dict__.get("verb"):
         case "snapshot", "inspect":
             _inspect(options)
         case "snapshot", verb:
             ask(_save if verb == "save" else _restore, options)
+        case "operator", "health":
+            health.run(options)
         case "operator", verb:
             ask(OPERATOR.get(verb or "", _change), options)
         case "event", verb:
@@ -64,55 +64,16 @@ async def _peers(client: catalog.Catalog, options: argparse.Namespace) -> None:
         print_json(attrs.asdict(report))
         return
     rows = [
-        (peer.name, peer.address, "voter" if peer.voter else "learner", _yes(peer.leader))
+        (peer.name, peer.address, "voter" if peer.voter else "learner", yes_or_no(peer.leader))
         for peer in report.peers
     ]
     print_table(("name", "address", "role", "leader"), rows)
 
 
-async def _health(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    report = await client.ask(Health(consistency(options)))
-    wanted = report.tolerance_expected if options.tolerance is None else options.tolerance
-    if options.json:
-        print_json(attrs.asdict(report))
-    else:
-        rows = [
-            (
-                one.name,
-                one.standing,
-                _role(one),
-                _yes(one.healthy),
-                f"{one.stable:.0f} s",
-                "-" if one.contact is None else f"{one.contact:.3f} s",
-                "-" if one.last_index is None else one.last_index,
-            )
-            for one in report.servers
-        ]
-        header = ("name", "gossip", "role", "healthy", "for", "contact", "index")
-        print_table(header, rows)
-        say(f"failure tolerance: {max(0, report.failure_tolerance)} servers, expected: {wanted}")
-    if report.failure_tolerance < 0:
-        raise Failure("operator health: no majority of the voters is healthy", FAILED)
-    if not report.healthy:
-        raise Failure("operator health: not all servers are healthy", FAILED)
-    if report.failure_tolerance < wanted:
-        raise Failure(
-            "operator health: too few servers vote: wait until new ones have become voters, or add "
-            "servers",
-            FAILED,
-        )
-
-
-def _role(one: ServerHealth) -> str:
-    if one.leader:
-        return "leader"
-    return "voter" if one.voter else "learner" if one.learner else "waits to join"
-
-
 async def _change(client: catalog.Catalog, options: argparse.Namespace) -> None:
     if options.verb == "remove":
         index = await client.ask(RemovePeer(options.name))
-        say(f"{options.name} is no server any more, as of index {index}")
+        say(f"{options.name} was removed from the servers at index {index}")
     else:
         say(f"{await client.ask(TransferLeadership(options.to))} leads")
 
@@ -121,12 +82,14 @@ async def _rules(client: catalog.Catalog, options: argparse.Namespace) -> None:
     found = await client.ask(AskedRules())
     rules = found.rules
     if options.rules:
+        from catalog.interfaces.cli.config_file import change_rules  # noqa: PLC0415 - slow import
+
         try:
             rules = change_rules(rules, "\n".join(options.rules))
         except ValueError as error:
             raise Failure(f"operator autopilot: {sentence(error)}", USAGE) from None
         applied = await client.ask(Write(SetRules(rules, cas=found.modify_index)))
-        if not applied.ok:  # somebody else changed them a moment ago
+        if not applied.ok:  # another operator changed them a moment ago
             raise catalog.Refused(applied)
     if options.json:
         print_json(attrs.asdict(rules))
@@ -134,7 +97,7 @@ async def _rules(client: catalog.Catalog, options: argparse.Namespace) -> None:
         print_table(("name", "value"), attrs.asdict(rules).items())
 
 
-OPERATOR = {"peers": _peers, "health": _health, "autopilot": _rules}
+OPERATOR = {"peers": _peers, "autopilot": _rules}
 
 
 async def _save(client: catalog.Catalog, options: argparse.Namespace) -> None:
@@ -145,7 +108,7 @@ async def _save(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def _restore(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    if sys.stdin.isatty():
+    if not options.yes and sys.stdin.isatty():
         say(f"This replaces the whole registry, on all servers, by {options.file}.")
         say("Continue? [y/N]")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
@@ -202,7 +165,7 @@ async def _keyring(client: catalog.Catalog, options: argparse.Namespace) -> None
             key = base64.b64decode(text, validate=True)
         except ValueError:
             raise Failure(f"keyring {options.verb}: the key is not base64", USAGE) from None
-    report = await client.ask(ChangeKeys(action, key, wan=options.wan))
+    report = await client.ask(ChangeKeys(action, key, wan=options.wan, force=options.force))
     if options.json:
         print_json(attrs.asdict(report))
         return
@@ -210,7 +173,7 @@ async def _keyring(client: catalog.Catalog, options: argparse.Namespace) -> None
         (name, f"{count} of {report.members}", report.primary.get(name, 0))
         for name, count in sorted(report.keys.items())
     ]
-    print_table(("key", "held by", "used by"), rows)
+    print_table(("fingerprint", "installed on", "primary on"), rows)
     if report.silent:
         say(f"no answer from {', '.join(report.silent)}")
 
@@ -222,7 +185,7 @@ async def _housekeep(client: catalog.Catalog, options: argparse.Namespace) -> No
             say(f"the agent at {options.agent} has left")
         case "force-leave":
             await client.ask((ForceLeaveWan if options.wan else ForceLeave)(options.name))
-            say(f"{options.name} counts as one that has left")
+            say(f"{options.name} is marked as left")
         case "metrics":
             sys.stdout.write(await client.ask(Metrics()))
         case "join":
@@ -232,7 +195,3 @@ async def _housekeep(client: catalog.Catalog, options: argparse.Namespace) -> No
         case _:
             for line in await client.ask(Reload()):
                 say(line)
-
-
-def _yes(value: bool) -> str:  # noqa: FBT001 - it is what is shown
-    return "yes" if value else "no"

@@ -1,7 +1,6 @@
-"""What the command prints: aligned tables for people, JSON for scripts.
+"""The command's output: aligned tables for people, JSON for scripts.
 
-Colours only where rich is installed and the output is a terminal that wants them (rich looks at
-`NO_COLOR` and `TERM`); everywhere else the same text, plain.
+Tables have colours if rich is installed and the output is a terminal (see `NO_COLOR` and `TERM`).
 """
 
 from __future__ import annotations
@@ -9,17 +8,10 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
+from importlib.util import find_spec
 from typing import Any
 
-__all__ = ["STYLES", "print_json", "print_table", "say", "table"]
-
-try:
-    from rich.console import Console
-    from rich.text import Text
-except ImportError:  # an extra: quorumkit[cli]
-    RICH = False
-else:
-    RICH = True
+__all__ = ["STYLES", "print_json", "print_table", "say", "table", "yes_or_no"]
 
 GAP = "  "
 STYLES: Mapping[str, str] = {
@@ -66,10 +58,13 @@ def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print a table."""
     first, *rest = table([name.upper() for name in header], rows)
-    if not RICH or not sys.stdout.isatty():
+    if not sys.stdout.isatty() or find_spec("rich") is None:
         for line in [first, *rest]:
             say(line)
         return
+    from rich.console import Console  # noqa: PLC0415 - an extra, and slow to import
+    from rich.text import Text  # noqa: PLC0415
+
     console = Console(highlight=False, soft_wrap=True)
     console.print(Text(first, style="bold"))
     for line in rest:
@@ -77,3 +72,8 @@ def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None
         for word, style in STYLES.items():
             text.highlight_regex(rf"(?<!\S){word}(?!\S)", style)
         console.print(text)
+
+
+def yes_or_no(value: object) -> str:
+    """Return a truth value as a table's cell."""
+    return "yes" if value else "no"

@@ -1,4 +1,4 @@
-"""What the parts of the command line share: parsers, common flags, kinds of values."""
+"""Parser classes, flags and argument types that the commands share."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from quorumkit.addresses import parse_address
 
 __all__ = [
     "AGENT_VARIABLE",
+    "CONFIG_VARIABLE",
     "DEFAULT_AGENT",
     "TOKEN_VARIABLE",
     "Formatter",
@@ -30,15 +31,16 @@ __all__ = [
 
 DEFAULT_AGENT = f"127.0.0.1:{PORT}"
 AGENT_VARIABLE = "CATALOG_AGENT"
+CONFIG_VARIABLE = "CATALOG_CONFIG"
 TOKEN_VARIABLE = "CATALOG_TOKEN"  # noqa: S105 - the name of a variable
 TOKEN_FILE_VARIABLE = "CATALOG_TOKEN_FILE"  # noqa: S105
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser whose refusals are one line, and say where to look."""
+    """A parser whose errors are one line that points to the help."""
 
     def error(self, message: str) -> NoReturn:
-        """Raise the refusal; `main` prints it."""
+        """Raise `Failure`; `main` prints it."""
         command = self.prog.removeprefix("catalog").strip()
         where = f"{command}: " if command else ""
         raise Failure(f"{where}{message}; see {self.prog} --help", USAGE)
@@ -49,7 +51,7 @@ class Formatter(argparse.RawDescriptionHelpFormatter):
 
 
 def add_command(commands: Any, name: str, help: str, *, epilog: str | None = None) -> Parser:
-    """Add a command, or a verb of one, that its help describes."""
+    """Add a command, or a verb of one."""
     parser: Parser = commands.add_parser(
         name,
         help=help,
@@ -69,7 +71,7 @@ def add_verbs(parser: argparse.ArgumentParser, *, required: bool = True) -> Any:
 def add_asking(
     parser: argparse.ArgumentParser, *, again: bool = False, anywhere: bool = False
 ) -> None:
-    """Add the flags of whatever asks an agent.
+    """Add the flags of a command that connects to an agent.
 
     Args:
         parser: the command's.
@@ -84,34 +86,42 @@ def add_asking(
     parser.add_argument(
         "--agent",
         type=address,
-        default=default(os.environ.get(AGENT_VARIABLE) or DEFAULT_AGENT),
+        default=default(None),
         metavar="HOST:PORT",
-        help=f"the agent to ask (default: {AGENT_VARIABLE} in the environment, "
-        f"or else {DEFAULT_AGENT})",
+        help=f"the agent's address (default: ${AGENT_VARIABLE}, else that in its configuration "
+        f"file, else {DEFAULT_AGENT})",
+    )
+    parser.add_argument(
+        "--config",
+        type=Path,
+        default=default(None),
+        metavar="FILE",
+        help=f"take the address and the TLS files from this configuration file of an agent "
+        f"(default: ${CONFIG_VARIABLE}, else the one in /etc/catalog)",
     )
     if anywhere:
         parser.add_argument(
             "--dc",
             default=default(""),
             metavar="NAME",
-            help="the data centre that is meant (default: that of the agent asked)",
+            help="the data centre to query (default: the agent's)",
         )
-    for name, what in (("ca", "the authority's certificate"), ("cert", "ours"), ("key", "its key")):
+    for name, what in (("ca", "authority"), ("cert", "certificate"), ("key", "private key")):
         variable = f"CATALOG_TLS_{name.upper()}"
         parser.add_argument(
             f"--tls-{name}",
             type=Path,
             default=default(os.environ.get(variable) or None),
             metavar="FILE",
-            help=f"by TLS: {what}, as PEM (default: {variable} in the environment)",
+            help=f"the TLS {what}, as PEM (default: ${variable})",
         )
     parser.add_argument(
         "--token-file",
         type=Path,
         default=default(os.environ.get(TOKEN_FILE_VARIABLE) or None),
         metavar="FILE",
-        help=f"the access token is in FILE (default: {TOKEN_FILE_VARIABLE} in the environment, "
-        f"or the token itself in {TOKEN_VARIABLE})",
+        help=f"read the access token from FILE (default: ${TOKEN_FILE_VARIABLE}, "
+        f"or the token itself in ${TOKEN_VARIABLE})",
     )
     parser.add_argument(
         "--json", action="store_true", default=default(False), help="print JSON, for scripts"
@@ -138,18 +148,18 @@ def address(text: str) -> str:
 
 def _number(text: str, least: int, what: str) -> int:
     if not text.isdecimal() or int(text) < least:
-        raise argparse.ArgumentTypeError(f"{text!r} is no {what}")
+        raise argparse.ArgumentTypeError(f"{text!r} is not {what}")
     return int(text)
 
 
 def count(text: str) -> int:
     """Return a number above 0."""
-    return _number(text, 1, "count of 1 or more")
+    return _number(text, 1, "a number of 1 or more")
 
 
 def index(text: str) -> int:
     """Return an index."""
-    return _number(text, 0, "index: 0 or more")
+    return _number(text, 0, "a number of 0 or more")
 
 
 def seconds(text: str) -> float:
@@ -159,7 +169,7 @@ def seconds(text: str) -> float:
     except ValueError:
         value = -1.0
     if not 0 < value <= 3600:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds from 0 to 3600")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds from 0 to 3600")
     return value
 
 
@@ -167,5 +177,5 @@ def pair(text: str) -> tuple[str, str]:
     """Return the two sides of `KEY=VALUE`."""
     key, equals, value = text.partition("=")
     if not key or not equals:
-        raise argparse.ArgumentTypeError(f"{text!r} is no KEY=VALUE")
+        raise argparse.ArgumentTypeError(f"{text!r} is not KEY=VALUE")
     return key, value

@@ -22,7 +22,7 @@ OUTPUT_CHARS = 120
 
 
 def run(options: argparse.Namespace) -> None:
-    """Ask what `options.command` names."""
+    """Run the command."""
     questions = {
         "members": members,
         "datacenters": datacenters,
@@ -172,7 +172,7 @@ async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def rtt(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Estimate a round trip time from the places that gossip gave the nodes."""
+    """Estimate a round trip time from network coordinates."""
     info = await client.ask(Info())
     if options.wan:
         other = options.other or f"{info.name}.{info.datacenter}"
@@ -185,11 +185,11 @@ async def rtt(client: catalog.Catalog, options: argparse.Namespace) -> None:
     for name in (options.node, other):
         if name not in places:
             raise Failure(
-                f"rtt: the place of {name!r} is not known: it is no node, or has just come"
+                f"rtt: {name!r} has no coordinate: the node does not exist, or has just joined"
             )
     seconds = places[options.node].distance(places[other])
     if not isfinite(seconds):
-        raise Failure(f"rtt: the places of {options.node!r} and {other!r} cannot be compared")
+        raise Failure(f"rtt: the coordinates of {options.node!r} and {other!r} cannot be compared")
     if options.json:
         print_json({"from": options.node, "to": other, "rtt_ms": round(seconds * 1e3, 3)})
     else:

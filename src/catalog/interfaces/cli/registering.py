@@ -1,4 +1,4 @@
-"""`catalog services` and `maint`: what runs at the agent asked, and how it is presented."""
+"""`catalog services` and `maint`: registration, draining and maintenance mode."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import argparse
 
 import catalog
 from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.config_file import load_services
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.requests import LocalChecks
@@ -16,9 +15,9 @@ __all__ = ["run"]
 
 
 def run(options: argparse.Namespace) -> None:
-    """Do what `options.command` and `options.verb` name."""
+    """Run the command."""
     if options.command == "maint":
-        ask(_maintain if options.enable or options.disable else _out_of_use, options)
+        ask(_maintain if options.enable or options.disable else _list_maintenance, options)
         return
     match options.verb:
         case None | "list":
@@ -43,6 +42,8 @@ async def services(client: catalog.Catalog, options: argparse.Namespace) -> None
 
 def _described(options: argparse.Namespace) -> tuple[Service, ...]:
     """Return the services that the flags or a file describe."""
+    from catalog.interfaces.cli.config_file import load_services  # noqa: PLC0415 - slow import
+
     try:
         if options.file is not None:
             if options.name:
@@ -88,10 +89,10 @@ async def _change(client: catalog.Catalog, options: argparse.Namespace) -> None:
         case "deregister":
             index, what = await client.deregister(options.id), "is deregistered"
         case "drain":
-            index, what = await client.drain(options.id), "is given nobody new"
+            index, what = await client.drain(options.id), "is draining"
         case _:
             index = await client.drain(options.id, terminating=False)
-            what = "is given new work again"
+            what = "is no longer draining"
     if options.json:
         print_json({"id": options.id, "index": index})
     else:
@@ -104,10 +105,10 @@ async def _maintain(client: catalog.Catalog, options: argparse.Namespace) -> Non
         print_json({"service": options.service, "enabled": options.enable, "index": index})
         return
     what = options.service or "the node"
-    say(f"{what} is {'out of' if options.enable else 'back in'} use, as of index {index}")
+    say(f"{what} is {'in' if options.enable else 'out of'} maintenance, as of index {index}")
 
 
-async def _out_of_use(client: catalog.Catalog, options: argparse.Namespace) -> None:
+async def _list_maintenance(client: catalog.Catalog, options: argparse.Namespace) -> None:
     checks = await client.ask(LocalChecks())
     rows = [
         (one.service.id if one.service else "", one.state.notes)
@@ -117,6 +118,6 @@ async def _out_of_use(client: catalog.Catalog, options: argparse.Namespace) -> N
     if options.json:
         print_json([{"service": service, "reason": reason} for service, reason in rows])
     elif not rows:
-        say("nothing is out of use")
+        say("nothing is in maintenance")
     else:
         print_table(("service", "reason"), [(name or "(the node)", why) for name, why in rows])

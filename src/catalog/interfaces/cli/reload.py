@@ -1,4 +1,4 @@
-"""Reading the configuration file again: what changes at once, and what waits for a restart."""
+"""Applies a reloaded configuration file to a running agent."""
 
 from __future__ import annotations
 
@@ -23,14 +23,15 @@ async def register(agent: catalog.Agent, settings: Settings) -> None:
 
 
 async def apply(agent: catalog.Agent, old: Settings, new: Settings) -> tuple[str, ...]:
-    """Make an agent that runs with old settings obey new ones; say what came of it, by lines.
+    """Apply new settings; return a line for each change, and for those that need a restart.
 
     Raises:
-        ConfigError: the files of TLS do not fit; nothing was changed.
+        ConfigError: the TLS files cannot be used; nothing was changed.
 
     """
-    agent.renew_certificates()
     lines = []
+    if expires := agent.renew_certificates():
+        lines.append(f"the certificate is valid until {expires:%Y-%m-%d %H:%M:%S} UTC")
     if new.log_level != old.log_level:
         logging.getLogger().setLevel(new.log_level.upper())
         lines.append(f"log_level is {new.log_level}")
@@ -40,7 +41,7 @@ async def apply(agent: catalog.Agent, old: Settings, new: Settings) -> tuple[str
         try:
             await agent.deregister(service_id)
         except NotRegistered:
-            continue  # somebody was faster
+            continue  # a user has deregistered it
         except CatalogError as error:
             log.info("service %s is not out of the catalog yet: %s", service_id, error)
         lines.append(f"service {service_id} is deregistered")

@@ -1,4 +1,4 @@
-"""`catalog agent`: run an agent until a signal, and say what it does."""
+"""`catalog agent`: runs an agent until it receives a signal."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import argparse
 import logging
 import signal
 import socket
-import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -15,8 +14,8 @@ import trio
 from attrs import define, evolve, field
 
 import catalog
-from catalog.interfaces.cli.arguments import parse
-from catalog.interfaces.cli.config_file import Settings, load_settings
+from catalog.interfaces.cli.arguments import parse, version_line
+from catalog.interfaces.cli.config_file import RELOADED, Settings, load_settings
 from catalog.interfaces.cli.exit_status import (
     DONE,
     FAILED,
@@ -26,6 +25,7 @@ from catalog.interfaces.cli.exit_status import (
     sentence,
 )
 from catalog.interfaces.cli.interfaces import Interfaces
+from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming
 from catalog.interfaces.cli.reload import apply, register
 from catalog.interfaces.dns.settings import DnsSettings
@@ -36,9 +36,7 @@ from rumor.errors import RumorError
 __all__ = ["configure", "run"]
 
 LEAVE_SECONDS = 10.0
-"""How long saying farewell may take; a second signal cuts it short."""
-LOG_FORMAT = "%(asctime)s.%(msecs)03d  %(levelname)-7s  %(message)s"
-LOG_TIME_FORMAT = "%H:%M:%S"
+"""Time limit for leaving the cluster; a second signal cuts it short."""
 
 log = logging.getLogger("catalog")
 
@@ -46,13 +44,8 @@ log = logging.getLogger("catalog")
 def run(options: argparse.Namespace) -> int:
     """Run an agent until SIGINT or SIGTERM; return the exit status."""
     settings = configure(options)
-    logging.basicConfig(
-        level=settings.log_level.upper(),
-        format=LOG_FORMAT,
-        datefmt=LOG_TIME_FORMAT,
-        stream=sys.stderr,
-    )
-    logging.getLogger("httpx").setLevel(logging.WARNING)  # else it has a line for every check
+    start_logging(settings.log_level, as_json=settings.log_json)
+    log.info("%s starts %s", version_line(), _summary(settings.config))
     interfaces = Interfaces(
         settings.http, settings.dns, settings.dns_settings, settings.http_settings, settings.https
     )
@@ -67,8 +60,24 @@ def run(options: argparse.Namespace) -> int:
         if not isinstance(error, catalog.CatalogError | QuorumError | RumorError | OSError):
             raise
         status = FAILED if run.opened else NO_START
-        raise Failure(f"agent: {as_flags(sentence(error))}", status) from None
+        text = sentence(error) if options.config else as_flags(sentence(error))
+        if settings.log_json:
+            log.critical("%s", text)
+            return status
+        raise Failure(f"agent: {text}", status) from None
     return DONE
+
+
+def _summary(config: catalog.AgentConfig) -> str:
+    features = {
+        "TLS": config.tls_cert,
+        "gossip encryption": config.encrypt,
+        "access control": config.acl.enabled,
+    }
+    return (
+        f"{'server' if config.server else 'client agent'} {config.name} in {config.datacenter}; "
+        f"data directory: {config.data_dir or 'none, all data is in memory'}; "
+    ) + ", ".join(f"{name} {'on' if value else 'off'}" for name, value in features.items())
 
 
 @define
@@ -93,7 +102,7 @@ class Run:
         numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         with trio.open_signal_receiver(*numbers) as signals:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._obey, signals, nursery.cancel_scope)
+                nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
                 async with catalog.open_catalog(self.settings.config) as agent:
                     await self._stay(agent)
                 nursery.cancel_scope.cancel()
@@ -102,7 +111,7 @@ class Run:
         config = self.settings.config
         self._agent = agent
         what = "leaves the cluster" if config.leaves else "stops it"
-        log.info("%s listens on %s; Ctrl-C %s", agent.name, agent.address, what)
+        log.info("%s listens on %s; SIGTERM or Ctrl-C %s", agent.name, agent.address, what)
         agent.reloader = None if self.path is None else self._reload
         async with trio.open_nursery() as nursery:
             await self.interfaces.start(agent, config, nursery)
@@ -113,11 +122,13 @@ class Run:
             nursery.cancel_scope.cancel()
         if agent.left.is_set():
             return
-        log.info("%s; once more ends it at once", "leaving" if config.leaves else "stopping")
+        log.info(
+            "%s; a second signal ends the agent at once", "leaving" if config.leaves else "stopping"
+        )
         with trio.move_on_after(LEAVE_SECONDS) as limit:
             await (agent.leave() if config.leaves else agent.hand_over())
         if limit.cancelled_caught:
-            log.warning("no farewell within %g s; the others will notice", LEAVE_SECONDS)
+            log.warning("could not leave within %g s; others will see a failure", LEAVE_SECONDS)
 
     async def _wait_left(self, agent: catalog.Agent) -> None:
         await agent.left.wait()
@@ -125,13 +136,16 @@ class Run:
 
     async def _reload(self) -> tuple[str, ...]:
         assert self.path is not None
-        assert self._agent is not None
+        if self._agent is None:
+            raise ValueError("the agent is still starting; try again in a moment")
         new = load_settings(self.path)
         lines = await apply(self._agent, self.settings, new)
-        self.settings = new
+        self.settings = evolve(self.settings, **{name: getattr(new, name) for name in RELOADED})
         return lines
 
-    async def _obey(self, signals: AsyncIterator[int], everything: trio.CancelScope) -> None:
+    async def _handle_signals(
+        self, signals: AsyncIterator[int], everything: trio.CancelScope
+    ) -> None:
         async for number in signals:
             if number == signal.SIGHUP and self.path is not None:
                 try:
@@ -145,13 +159,14 @@ class Run:
 
 
 def configure(options: argparse.Namespace) -> Settings:
-    """Return what the file or the flags ask for; raise `Failure` if that makes no sense."""
+    """Return the settings from the file or the flags; raise `Failure` if they are invalid."""
     if options.config is not None:
         return _from_file(options)
     config = _from_flags(options)
     return Settings(
         config,
         log_level=options.log_level,
+        log_json=options.log_json,
         http=options.http,
         dns=options.dns,
         dns_settings=DnsSettings(recursors=options.dns_recursor),
@@ -224,6 +239,6 @@ def _check_flags(options: argparse.Namespace) -> None:
         raise ValueError("--bootstrap-expect is for servers only: add --server, or leave it out")
     if options.bind.startswith(("0.0.0.0:", "[::]:")) and not options.advertise:
         raise ValueError(
-            f"--bind {options.bind} listens everywhere, but nobody can connect to such an address: "
-            f"say with --advertise where the others reach this agent"
+            f"--bind {options.bind} listens on all interfaces: "
+            f"set --advertise to the address at which others reach this agent"
         )

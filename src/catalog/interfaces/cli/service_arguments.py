@@ -22,7 +22,7 @@ __all__ = ["WATCHED", "add_commands"]
 
 WATCHED = {
     "service": "a service's instances",
-    "services": "which services there are",
+    "services": "the list of services",
     "nodes": "nodes and their health",
     "checks": "all checks",
     "key": "one key",
@@ -35,9 +35,9 @@ WATCHED = {
 def add_commands(commands: Any) -> None:
     """Add the commands of this file to the parser."""
     for name, what in (
-        ("members", "list the agents that gossip knows, and how they are"),
+        ("members", "list the agents in the gossip pool, with their state"),
         ("nodes", "list the nodes of the catalog, with their health and services"),
-        ("info", "show the agent asked: role, term, leader, indexes, peers"),
+        ("info", "show the agent: role, term, leader, indexes, peers"),
     ):
         add_asking(add_command(commands, name, what), anywhere=True)
     commands.choices["members"].add_argument(
@@ -66,15 +66,15 @@ def add_commands(commands: Any) -> None:
 
 def _add_services(commands: Any) -> None:
     services = add_command(
-        commands, "services", "list the services; register and remove those of the agent asked"
+        commands, "services", "list the services; register and remove those of the agent"
     )
     add_asking(services, anywhere=True)
     verbs = add_verbs(services, required=False)
-    add_command(verbs, "list", "list the services with their tags (what happens without a verb)")
+    add_command(verbs, "list", "list the services with their tags (the default)")
     register = add_command(
         verbs,
         "register",
-        "register a service with the agent asked, which checks it and keeps it over restarts",
+        "register a service with the agent, which checks it and keeps it over restarts",
         epilog="""\
 examples:
   catalog services register web --port 8080 --http http://127.0.0.1:8080/health
@@ -83,9 +83,9 @@ examples:
     )
     _add_registration(register)
     for name, what in (
-        ("deregister", "remove a service from the agent asked"),
-        ("drain", "have a service be given nobody new"),
-        ("undrain", "end that"),
+        ("deregister", "remove a service from the agent"),
+        ("drain", "stop sending new clients to a service"),
+        ("undrain", "send new clients to a service again"),
     ):
         add_command(verbs, name, what).add_argument("id", metavar="ID")
     for name, verb in verbs.choices.items():
@@ -94,19 +94,26 @@ examples:
 
 def _add_registration(register: argparse.ArgumentParser) -> None:
     register.add_argument("name", metavar="NAME", nargs="?", default="")
-    register.add_argument("--file", type=Path, metavar="FILE", help="as TOML, in place of all else")
+    register.add_argument("--file", type=Path, metavar="FILE", help="TOML, instead of the flags")
     register.add_argument("--id", default="", help="(default: the name)")
     register.add_argument("--address", default="", metavar="HOST", help="(default: the node's)")
     register.add_argument("--port", type=index, default=0)
     register.add_argument("--tag", action="append", default=[], help="may be repeated")
     register.add_argument(
-        "--meta", type=pair, action="append", default=[], metavar="KEY=VALUE", help="likewise"
+        "--meta",
+        type=pair,
+        action="append",
+        default=[],
+        metavar="KEY=VALUE",
+        help="may be repeated",
     )
     checks = register.add_mutually_exclusive_group()
-    checks.add_argument("--ttl", type=seconds, metavar="SECONDS", help="it reports by itself")
+    checks.add_argument(
+        "--ttl", type=seconds, metavar="SECONDS", help="a check that expects heartbeats"
+    )
     checks.add_argument("--http", metavar="URL", help="healthy while this answers 2xx")
     checks.add_argument(
-        "--tcp", type=address, metavar="HOST:PORT", help="healthy while this can be connected to"
+        "--tcp", type=address, metavar="HOST:PORT", help="healthy while this accepts connections"
     )
     register.add_argument(
         "--interval",
@@ -119,15 +126,13 @@ def _add_registration(register: argparse.ArgumentParser) -> None:
 
 def _add_maint(commands: Any) -> None:
     maint = add_command(
-        commands, "maint", "take the agent's node, or one service of it, out of use for a while"
+        commands, "maint", "show or set the maintenance mode of the node or a service"
     )
     change = maint.add_mutually_exclusive_group()
-    change.add_argument("--enable", action="store_true", help="take it out of use")
-    change.add_argument(
-        "--disable", action="store_true", help="back in use; without both: list what is out of use"
-    )
+    change.add_argument("--enable", action="store_true", help="start maintenance")
+    change.add_argument("--disable", action="store_true", help="end maintenance")
     maint.add_argument("--service", default="", metavar="ID", help="(default: the node)")
-    maint.add_argument("--reason", default="", metavar="TEXT", help="for people")
+    maint.add_argument("--reason", default="", metavar="TEXT", help="shown in lookups")
     add_asking(maint)
 
 
@@ -135,8 +140,8 @@ def _add_watch(commands: Any) -> None:
     watch = add_command(
         commands,
         "watch",
-        "show the instances of a service, or something else, then each change as it happens",
-        epilog="With --json: one object a line, first all that there is, then the changes.",
+        "show a service, keys, nodes, checks or events, and then each change",
+        epilog="With --json: one object per line; first the current state, then the changes.",
     )
     watch.add_argument("name", metavar="NAME", nargs="?", default="")
     watch.add_argument(
@@ -153,7 +158,7 @@ def _add_watch(commands: Any) -> None:
     watch.add_argument(
         "--exec",
         metavar="LINE",
-        help="run this shell command for what there is and for each change, with the JSON object "
+        help="run this shell command at the start and for each change, with the JSON object "
         "on its standard input, in place of printing",
     )
     add_asking(watch, anywhere=True)

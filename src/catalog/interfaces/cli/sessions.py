@@ -19,7 +19,7 @@ HEADER = ("id", "node", "name", "ttl", "behaviour", "lock delay", "index")
 
 
 def run(options: argparse.Namespace) -> None:
-    """Do what `options.verb` names."""
+    """Run the subcommand."""
     questions = {
         "create": create,
         "list": list_sessions,
@@ -31,7 +31,7 @@ def run(options: argparse.Namespace) -> None:
 
 
 async def create(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Begin a session: its id alone is printed, for scripts."""
+    """Create a session and print only its ID, for scripts."""
     session = await client.create_session(
         options.node or (await client.ask(Info())).name,
         name=options.name,

@@ -1,4 +1,4 @@
-"""`catalog watch`: what there is, then each change as it happens."""
+"""`catalog watch`: the current state, then each change as it happens."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class News:
     header: tuple[str, ...] = ()
     rows: tuple[tuple[object, ...], ...] = ()
     first: bool = False
-    """Whether it is what there was at the beginning, and no change."""
+    """True for the initial state, false for a change."""
 
 
 def run(options: argparse.Namespace) -> None:
@@ -51,7 +51,7 @@ def run(options: argparse.Namespace) -> None:
 
 
 async def watch(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show what there is, then the changes."""
+    """Show the current state, then the changes."""
     match options.type:
         case "service":
             news = watch_service(client, options.name)
@@ -72,7 +72,7 @@ async def watch(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[News, None]:
-    """Give the instances, then each that comes, changes or goes."""
+    """Yield the instances, then each that comes, changes or goes."""
     async with client.subscribe(name) as subscription:
         async for news in subscription:
             if isinstance(news, View):
@@ -92,7 +92,7 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Ne
 async def watch_keys(
     client: catalog.Catalog, prefix: str, *, alone: bool
 ) -> AsyncGenerator[News, None]:
-    """Give the keys, then each that changes; `alone`: only the one of this very name."""
+    """Yield the keys, then each that changes; `alone`: only the one of this very name."""
     async with client.subscribe_keys(prefix) as subscription:
         async for news in subscription:
             if isinstance(news, KeyChange):
@@ -108,7 +108,7 @@ async def watch_keys(
 
 
 async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[News, None]:
-    """Give each event from now on."""
+    """Yield each event from now on."""
     known = await client.ask(Events(name))
     seen = {one.id for one in known.events}
     while True:
@@ -121,7 +121,7 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[New
 
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[News, None]:
-    """Give all services, nodes or checks, and again whenever one of them changes."""
+    """Yield all services, nodes or checks, and again whenever one of them changes."""
     reads: dict[str, Read[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
     read, shown, first = reads[kind], None, True
     while True:

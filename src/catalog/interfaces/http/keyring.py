@@ -64,7 +64,7 @@ async def _change(call: Call, action: KeyAction) -> Response:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
         raise HttpError(400, f"Key is not valid base64: {error}; nothing was changed") from None
-    await _ask(call, ChangeKeys(action, key, wan=call.flag("wan")))
+    await _ask(call, ChangeKeys(action, key, wan=call.flag("wan"), force=call.flag("force")))
     return empty()
 
 

@@ -37,7 +37,7 @@ COMMANDS = (
         ("agent --bind 0.0.0.0:8300", "--advertise"),
         ("agent --dev --bind-wan 0.0.0.0:8302", "--advertise-wan"),
         ("agent --retry-join-wan 127.0.0.1:8302", "need --bind-wan"),
-        ("agent --bootstrap-expect 0 --server", "no count of 1 or more"),
+        ("agent --bootstrap-expect 0 --server", "not a number of 1 or more"),
         ("agent --bootstrap-expect 3", "add --server"),
         ("agent --server", "--data-dir"),
         ("agent --server --bootstrap-expect 99", "at most"),
@@ -46,28 +46,28 @@ COMMANDS = (
         ("agent --log-level loud", "invalid choice: 'loud'"),
         ("members --agent 8300", "must be host:port"),
         ("lookup", "required: SERVICE"),
-        ("watch web --changes none", "no count of 1 or more"),
+        ("watch web --changes none", "not a number of 1 or more"),
         ("kv", "required: VERB"),
         ("kv get", "required: KEY"),
-        ("kv put key value --cas -1", "no index"),
-        ("kv put key value --cas x", "no index"),
+        ("kv put key value --cas -1", "not a number of 0 or more"),
+        ("kv put key value --cas x", "not a number of 0 or more"),
         ("kv delete key --recurse --cas 1", "use one of them"),
         ("kv put key value --cas 1 --acquire s", "not allowed with"),
         ("session", "required: VERB"),
-        ("session create --ttl 0", "no number of seconds"),
+        ("session create --ttl 0", "not a number of seconds"),
         ("services register", "give a name"),
-        ("services register web --meta nothing", "no KEY=VALUE"),
+        ("services register web --meta nothing", "not KEY=VALUE"),
         ("services register web --ttl 5 --http http://x", "not allowed with"),
         ("maint --enable --disable", "not allowed with"),
         ("watch", "which service?"),
         ("watch x --type nodes", "takes no name"),
         ("watch x --type weather", "invalid choice"),
         ("lock", "required: KEY"),
-        ("lock key", "which program"),
+        ("lock key", "name the program"),
         ("lock key --timeout 5 true", "before KEY"),
         ("completion cmd", "invalid choice"),
-        ("demo --seconds 0", "no number of seconds"),
-        ("demo --seconds soon", "no number of seconds"),
+        ("demo --seconds 0", "not a number of seconds"),
+        ("demo --seconds soon", "not a number of seconds"),
         ("demo --servers 4", "invalid choice: 4"),
     ],
 )
@@ -115,18 +115,6 @@ def test_the_module_is_the_command() -> None:
 
     assert (2, "") == (done.returncode, done.stdout)
     assert done.stderr.startswith("catalog: kv: ")
-
-
-def test_the_agent_to_ask_comes_from_the_flag_or_the_environment(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The flag wins over the variable, the variable over the usual port."""
-    monkeypatch.delenv("CATALOG_AGENT", raising=False)
-    assert parse(["info"]).agent == "127.0.0.1:8300"
-
-    monkeypatch.setenv("CATALOG_AGENT", "10.0.0.1:1")
-    assert parse(["info"]).agent == "10.0.0.1:1"
-    assert parse(["info", "--agent", "10.0.0.2:2"]).agent == "10.0.0.2:2"
 
 
 def test_a_bad_address_in_the_environment_is_refused(

@@ -226,7 +226,7 @@ async def test_a_node_is_taken_out_of_use_and_put_back(run: Run, agent: Agent) -
     listed = json.loads((await run("maint", "--json"))[1])
     assert [{"service": "", "reason": "new disk"}] == listed
     assert 0 == (await run("maint", "--disable"))[0]
-    assert (0, "nothing is out of use\n", "") == await run("maint")
+    assert (0, "nothing is in maintenance\n", "") == await run("maint")
     assert 1 == len((await agent.lookup("web")).instances)
 
 

@@ -59,7 +59,7 @@ async def test_servers_are_listed_and_judged(run: Run, agent: Agent) -> None:
     assert ["n1", agent.address, "voter", "yes"] == row.split()
     status, out, _ = await run("operator", "health")
     assert (0, ["n1", "alive", "leader", "yes"]) == (status, out.splitlines()[1].split()[:4])
-    assert out.splitlines()[-1] == "failure tolerance: 0 servers, expected: 0"
+    assert out.splitlines()[-1] == "voters that may fail: 0, expected: 0"
     status, _, errors = await run("operator", "health", "--tolerance", "1", "--stale")
     assert (1, True) == (status, "too few servers vote" in errors)
     assert 0 == (await run("operator", "peers", "--stale"))[0]
@@ -149,7 +149,7 @@ async def test_who_has_left_may_be_made_to_leave_and_who_lives_may_not(
         assert (1, "") == (status, out)
         assert "n1 does not know a failed member 'c1'; nothing changed" in err
         await other.leave()
-        assert (0, "c1 counts as one that has left\n", "") == await run("force-leave", "c1")
+        assert (0, "c1 is marked as left\n", "") == await run("force-leave", "c1")
 
 
 async def test_an_agent_is_told_to_leave(run: Run, agent: Agent) -> None:
@@ -184,7 +184,8 @@ async def test_questions_go_by_tls(
         assert 0 == await trio.to_thread.run_sync(main, [*line, *flags])
         assert "n1" in capsys.readouterr().out
         assert 4 == await trio.to_thread.run_sync(main, line)
-        assert 4 == await trio.to_thread.run_sync(main, [*line, *flags[:2]])
+        assert "--tls-ca" in capsys.readouterr().err
+        assert 2 == await trio.to_thread.run_sync(main, [*line, *flags[:2]])
         assert "belong together" in capsys.readouterr().err
         for name, path in files.items():
             monkeypatch.setenv(f"CATALOG_TLS_{name.upper()}", str(path))

@@ -1,0 +1,20 @@
+"""Addresses in settings. Clients import this module instead of all settings of an agent."""
+
+from __future__ import annotations
+
+from catalog.errors import ConfigError
+from quorumkit import addresses
+from quorumkit.addresses import Address
+
+
+def parse_address(text: str, *, what: str = "address") -> Address:
+    """Return host and port of `host:port`; an IPv6 host stands in brackets.
+
+    Raises:
+        ConfigError: `text` is something else; the message begins with `what`.
+
+    """
+    try:
+        return addresses.parse_address(text)
+    except ValueError as error:
+        raise ConfigError(f"{what} must be host:port: {error}") from error

@@ -1,0 +1,33 @@
+"""TLS between Raft servers: each end proves its name, and that it has the role of a server."""
+
+from __future__ import annotations
+
+import trio
+from attrs import frozen
+
+import quorum
+from catalog.config.tls import SecureStream, check_names
+from catalog.errors import ProtocolError
+
+
+@frozen
+class ServersOnly(quorum.Tls):
+    """Refuses certificates of client agents and users, even if they have a server's name."""
+
+    role: str = ""
+    """The name in the certificates of all servers."""
+
+    async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
+        """See `quorum.Tls.dial`."""
+        return self._checked(await super().dial(stream, name))
+
+    async def accept(self, stream: trio.SocketStream) -> SecureStream:
+        """See `quorum.Tls.accept`."""
+        return self._checked(await super().accept(stream))
+
+    def _checked(self, stream: SecureStream) -> SecureStream:
+        try:
+            check_names(stream, [self.role])
+        except ProtocolError as error:
+            raise quorum.ProtocolError(str(error)) from error
+        return stream
