@@ -1,8 +1,8 @@
 """Three node programs on loopback, driven by JSON lines: how every cluster here is measured.
 
 A node program takes `--id I --peers host:port,... --dir D` and answers commands as
-`benchmarks/node.py` does; so whatever can be written as one, in any language, can be measured
-beside us, in turn and in the same run.
+`benchmarks/node.py` does; so any implementation, in any language, can be measured against ours, in
+turn and in the same run.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ PEERS = {
 
 @define(eq=False)
 class Node:
-    """One process, and the lines that it wrote and nobody has read yet."""
+    """One node process and its unread output."""
 
     process: trio.Process
     argv: Sequence[str]
@@ -78,7 +78,7 @@ class Node:
     _pending: bytes = field(init=False, default=b"")
 
     async def get_ready(self) -> None:
-        """Wait until it can be told something."""
+        """Wait until the process accepts commands."""
         self.pids = (await self.hear("ready")).get("pids", [self.process.pid])
 
     async def tell(self, **command: object) -> None:
@@ -101,7 +101,7 @@ class Node:
             self._pending += data
 
     def drop(self) -> None:
-        """Forget the lines of an earlier life."""
+        """Discard the output from before a restart."""
         self._pending = b""
 
     def cpu(self) -> float:
@@ -122,7 +122,7 @@ class Cluster:
     _nursery: trio.Nursery
 
     async def find_leader(self) -> None:
-        """Ask round until one of those alive leads and has applied something."""
+        """Poll the running nodes until one leads and has applied an entry."""
         while True:
             for node in self.nodes:
                 await node.tell(cmd="role")
@@ -138,7 +138,7 @@ class Cluster:
         await node.get_ready()
 
     async def applied(self, node: Node) -> int:
-        """How many commands a node has applied."""
+        """Return the number of commands that a node has applied."""
         await node.tell(cmd="role")
         return int((await node.hear("role"))["applied"])
 
@@ -157,7 +157,7 @@ class Cluster:
 async def open_cluster(
     program: Program, *, nodes: int = 3, options: Sequence[str] = ()
 ) -> AsyncIterator[Cluster]:
-    """Start a fresh cluster in fresh directories; on exit it is killed and cleared away."""
+    """Start a fresh cluster in fresh directories; on exit it is killed and removed."""
     addresses = ",".join(f"127.0.0.1:{port}" for port in free_ports(nodes))
     with tempfile.TemporaryDirectory(prefix="quorum-benchmark-") as directory:
         async with trio.open_nursery() as nursery:
@@ -173,7 +173,7 @@ async def open_cluster(
                     await node.get_ready()
                 cluster = Cluster(started, started[0], nursery)
                 await cluster.find_leader()
-            await trio.sleep(0.3)  # the other two have heard of it
+            await trio.sleep(0.3)  # let the followers learn of the leader
             yield cluster
             nursery.cancel_scope.cancel()
 
@@ -198,7 +198,7 @@ async def _kill(process: trio.Process) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on; all are held until all are known."""
+    """Return distinct free ports."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [each.getsockname()[1] for each in sockets]
     for each in sockets:

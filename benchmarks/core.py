@@ -4,10 +4,10 @@
 
 Each turn proposes a batch of 128-byte commands at the leader and runs the group until all three
 have applied it; disks answer at once, messages are handed over as values. Logs are compacted as in
-production. The reference is batch 1 in the same run: what batching buys.
+production. The reference is batch 1 in the same run, which shows the gain from batching.
 
-With `--features` the reference is the same group with all that can be switched off switched off and
-no limit ever met, in turns of a fraction of a second. Beside it: everything on; the machine within
+With `--features` the reference is the same group with all optional features disabled and no limit
+ever met, in turns of a fraction of a second. It is compared with: everything on; the machine within
 `Sessions` as well, used by no command; and every command in a session, which is work for the
 machine, three of them here, and not for the core.
 
@@ -84,7 +84,7 @@ class Null:
 
 
 class Group:
-    """Three cores and perfect surroundings."""
+    """Three cores with an instant network and instant disks."""
 
     def __init__(self, config: Config, machine: Callable[[], StateMachine] = Null) -> None:
         members = Members(voters=("a", "b", "c"))
@@ -133,7 +133,7 @@ class Group:
         self.run({self.leader: [Proposed(self.tag, commands)]})
 
     def spread_commit(self) -> None:
-        """Let the followers hear of the last commit."""
+        """Send the last commit index to the followers."""
         self.now = self.nodes[self.leader].deadline
         self.run({self.leader: []})
 
@@ -204,7 +204,7 @@ def by_batch(*, quick: bool) -> tuple[list[dict[str, float]], float]:
     seconds, runs = (0.1, 1) if quick else (1.0, 3)
     samples: dict[int, list[float]] = {batch: [] for batch in BATCHES}
     for _ in range(runs):
-        for batch in BATCHES:  # in turn, so that a drift of the machine meets all alike
+        for batch in BATCHES:  # alternate, so that noise affects all sizes equally
             samples[batch].append(Load(Group(ON), plain(batch), batch).rate(seconds))
     medians = {batch: median(values) for batch, values in samples.items()}
     rows = [

@@ -2,9 +2,9 @@
 
     python -m benchmarks.facade_node aio --id 0 --peers 127.0.0.1:7001,... --dir D
 
-As `benchmarks/node.py`, which it stands beside, with the commands {"cmd": "role"} and {"cmd":
-"load", "c": 256, "size": 128, "warm": 1, "secs": 3} only: the callers are tasks of asyncio ("aio")
-or threads ("blocking"). `python -m benchmarks facades` is the way to run it for figures.
+This works like `benchmarks/node.py`, with the commands {"cmd": "role"} and {"cmd": "load", "c":
+256, "size": 128, "warm": 1, "secs": 3} only: the callers are tasks of asyncio ("aio") or threads
+("blocking"). `python -m benchmarks facades` is the way to run it for figures.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from quorum import JournalStorage, Members, TcpLinks, aio, blocking
 
 
 def settings(options: argparse.Namespace) -> dict[str, Any]:
-    """What `open_server` is given, by whichever name it goes."""
+    """Return the arguments for any variant of `open_server`."""
     index, peers = options.id, options.peers.split(",")
     names = [f"n{number}" for number in range(len(peers))]
     name, (host, _, port) = names[index], peers[index].rpartition(":")

@@ -1,11 +1,11 @@
-"""What it costs to call a server from outside trio: durable operations per second, beside trio's.
+"""Compares the durable throughput of callers in asyncio and in threads with that in trio.
 
     python -m benchmarks facades [--callers 1,16,256]
 
 The same cluster, load and measurement as `throughput`; the callers in the leader's process are
 tasks of trio, tasks of asyncio (`quorum.aio`) or threads (`quorum.blocking`). Every cell has a
-fresh cluster, and the three take turns. `locks` is what as many threads can do at all: another one
-wakes each, again and again, and that is all that happens.
+fresh cluster, and the three take turns. `locks` is the upper bound for that number of threads: they
+are only woken repeatedly, without a server.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 def turns_of_threads(callers: int, seconds: float) -> float:
-    """How often a second so many threads are woken by one that has nothing else to do."""
+    """Return the wake-ups per second that this number of idle threads can reach."""
     asleep: SimpleQueue[Lock] = SimpleQueue()
 
     def sleep() -> None:
@@ -59,7 +59,7 @@ def turns_of_threads(callers: int, seconds: float) -> float:
         lock.acquire()
         while True:
             asleep.put(lock)
-            lock.acquire()  # in the end for ever
+            lock.acquire()  # the last call blocks for ever
 
     for _ in range(callers):
         Thread(target=sleep, daemon=True).start()

@@ -1,4 +1,4 @@
-"""How long nobody can write when the leader is killed; and whether full load alone unseats one.
+"""Measures the write outage after the leader is killed, and leader stability under full load.
 
     python -m benchmarks failover [--trials 20] [--calm 600] [--against pysyncobj] [--plot F]
 
@@ -91,7 +91,7 @@ async def failover(program: Program, *, warm: float) -> float:
 
 
 async def first_success(survivors: Sequence[Node], *, after: float) -> list[float]:
-    """When one of them could write, by its own clock, which is ours too."""
+    """Return the time of the first successful write; all processes share the clock."""
     found: list[float] = []
 
     async def listen(node: Node, scope: trio.CancelScope) -> None:
@@ -108,7 +108,7 @@ async def first_success(survivors: Sequence[Node], *, after: float) -> list[floa
 
 
 async def full_load(seconds: float) -> int:
-    """How many terms passed under load without any fault."""
+    """Return the number of term changes under load without faults."""
     async with open_cluster(OURS) as cluster:
         before = await term(cluster)
         await cluster.measure("load", c=256, size=128, warm=0.2, secs=seconds)

@@ -1,15 +1,15 @@
-"""Gossip on real sockets: `rumor` beside others, in turn, on one machine's loopback.
+"""Compares `rumor` with other gossip libraries on real loopback sockets.
 
     python -m benchmarks gossip [--agents 50] [--rounds 5] [--rest 20] [--profile lan|local]
         [--keys] [--of rumor,kinship,memberlist] [--kinship-python FILE] [--memberlist FILE]
         [--json] [--quick]
 
 Agents run in processes of ten, each with sockets of its own; one core of a machine does not hold
-fifty Python processes, and a process of fifty would hide what a neighbour's work costs. Whoever
-joins, is killed, leaves or is paused has a process to itself, which is there before it is asked.
-All times are of one clock (CLOCK_MONOTONIC), taken in the process where the thing happens; "half"
-and "all" are the times by which half of the others and all of them have told their user. What
-missed anybody within 90 s is counted as missed, and has no time.
+fifty Python processes, and a process of fifty would hide what a neighbour's work costs. An agent
+that joins, is killed, leaves or is paused has a process to itself, which is started in advance. All
+times are of one clock (CLOCK_MONOTONIC), taken in the process where the thing happens; "half" and
+"all" are the times by which half of the others and all of them have reported the change. A change
+that does not reach all members within 90 s is counted as missed, and has no time.
 
 Packets and bytes at rest are those of the loopback interface, so others must be kept off it:
 `unshare -n` gives the measurement one of its own (`ip link set lo up` in it first). The headers of
@@ -81,7 +81,7 @@ class Host:
 
 
 class Town:
-    """All processes of one library, and all that they have said."""
+    """All processes of one library, and their output."""
 
     def __init__(self, command: list[str]) -> None:
         self.command = command
@@ -161,7 +161,7 @@ class Town:
         }
 
     def accusations(self, since: int, **words: str) -> int:
-        """How often anybody suspected or buried anybody."""
+        """Return the number of suspicions and failure reports."""
         return sum(
             said["ev"] in ("suspected", "failed")
             and all(said[key] == word for key, word in words.items())
@@ -242,7 +242,7 @@ def rest(town: Town, names: list[str], seconds: float) -> dict[str, list[Any]]:
 
 
 def trial(town: Town, names: list[str], number: int, pause: float) -> dict[str, Any]:
-    """Let one agent join and die, another join and leave, a third be paused; and say something."""
+    """Measure a join, a crash, a leave, a pause and a user event."""
     row: dict[str, Any] = {}
 
     def note(what: str, spread: dict[str, float | int | None]) -> None:
@@ -301,7 +301,7 @@ MEMBERLIST_ROWS = {
     "serf user event, p50_s": "event, half, s",
     "serf user event, all_s": "event, all, s",
 }
-"""What its program says, and our name for it."""
+"""Maps the memberlist program's output keys to our row names."""
 
 
 def memberlist(arguments: argparse.Namespace) -> dict[str, list[Any]]:

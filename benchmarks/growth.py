@@ -1,4 +1,4 @@
-"""What grows as work grows: the log, the cluster, the payload, the snapshot, what was missed.
+"""Measures how costs scale with the log, the cluster, the payload, the snapshot and follower lag.
 
     python -m benchmarks growth [log members payload snapshot laggard] [--full]
 
@@ -153,7 +153,7 @@ async def snapshot(options: argparse.Namespace) -> Rows:
 
 
 async def laggard(options: argparse.Namespace) -> Rows:
-    """A follower that was away while so many entries were written: until it has them."""
+    """Measure how long a follower takes to catch up on the entries that it missed."""
     rows: Rows = []
     for missed in sizes(options, [2_000], [10_000, 100_000], 1_000_000):
         async with open_cluster(OURS) as cluster:

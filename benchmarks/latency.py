@@ -1,4 +1,4 @@
-"""What one caller waits for a durable command, beside what the machine itself takes.
+"""Compares the latency of one durable command with the machine's lower bound.
 
     python -m benchmarks latency [--against pysyncobj] [--plot F]
 

@@ -44,7 +44,7 @@ MEBIBYTE = 1 << 20
 
 
 class Null:
-    """The least state machine: it counts. It may have some mebibytes of state that never change."""
+    """A minimal state machine that counts. It can carry some MiB of constant state."""
 
     def __init__(self, *, state: int = 0) -> None:
         self.applied = 0
@@ -159,7 +159,7 @@ def proposals(server: Server, size: int, many: int) -> Load:
 
 
 async def read_commands(obey: Callable[[dict[str, Any]], Awaitable[None]]) -> None:
-    """Have each command on the standard input obeyed, until that ends."""
+    """Execute the commands on standard input until it ends."""
     pending = b""
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
         async for data in stdin:
@@ -171,7 +171,7 @@ async def read_commands(obey: Callable[[dict[str, Any]], Awaitable[None]]) -> No
 async def obey(
     server: Server, machine: Null, nursery: trio.Nursery, command: dict[str, Any]
 ) -> None:
-    """Do what a command says."""
+    """Execute one command."""
     match command.pop("cmd"):
         case "role":
             ready = server.is_leader and server.applied_index > 0

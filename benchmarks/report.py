@@ -120,7 +120,7 @@ def ask(options: argparse.Namespace, name: str, *arguments: str) -> dict[str, An
 
 
 def versions() -> str:
-    """What was measured."""
+    """Return the versions of the measured software."""
     found = []
     for package in PACKAGES:
         try:
@@ -131,7 +131,7 @@ def versions() -> str:
 
 
 def about_peers(against: list[str]) -> str:
-    """What must be known of those beside us."""
+    """Return notes about the other libraries."""
     if any(peer.startswith("pysyncobj") for peer in against):
         return (
             "pysyncobj writes a journal that it does not sync: what it acknowledges is not durable."

@@ -1,4 +1,4 @@
-"""What exactly-once costs a command: a machine within `Sessions` against the machine alone.
+"""Measures the cost per command of `Sessions`, compared with the bare state machine.
 
     python benchmarks/sessions.py [--quick] [--json]
 

@@ -1,4 +1,4 @@
-"""How a benchmark talks to people: progress while it runs, a table, a plot, or one JSON object."""
+"""The output of benchmarks: progress, tables, plots and JSON."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from attrs import define, field
 
 @define
 class Progress:
-    """One line on a terminal that says how far we are; nothing where nobody looks."""
+    """A progress line, which is shown only on a terminal."""
 
     total: int
     done: int = 0
@@ -56,7 +56,7 @@ def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:
 
 
 def number(value: object) -> str:
-    """A figure with as many digits as it deserves."""
+    """Format a number with a suitable precision."""
     match value:
         case None:
             return ""
@@ -81,7 +81,7 @@ def spread(samples: Iterable[float]) -> str:
 
 
 def machine() -> str:
-    """What the figures were measured on, in one line."""
+    """Describe this machine in one line."""
     model = next(
         (
             line.partition(":")[2].strip()

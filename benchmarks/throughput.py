@@ -115,7 +115,7 @@ def first_cell(samples: dict[tuple[Any, ...], Any], size: int) -> tuple[Any, ...
 
 
 def note(options: argparse.Namespace) -> str:
-    """What must be known to read the table."""
+    """Return the notes for the table."""
     stored = "held in memory" if options.memory else "synced by a majority before acknowledged"
     base = options.against[0].name if options.against else "our own fewest callers"
     lines = [f"ratio: to {base}, in this run; ours are {stored}"]

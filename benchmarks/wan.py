@@ -1,12 +1,12 @@
-"""What the way between data centres costs: two of them, with a delay that is made in user space.
+"""Measures requests between two data centres, with a delay simulated in user space.
 
     python -m benchmarks wan [--delay MS] [--runs N] [--kills N] [--seconds S] [--quick] [--json]
 
 Three servers and a client agent in each, all processes on loopback; a relay in the process that
-asks holds back whatever passes between them. `forwarding`: what it takes to ask in one data centre
-for what the other has, beyond what it takes there and the bare round trip through the same relay.
-`failover`: how soon a prepared query gives the providers of the other data centre, once those here
-were killed. `rest`: what a server sends to the other data centre while nobody asks for anything.
+asks holds back whatever passes between them. `forwarding`: the overhead of a forwarded request,
+beyond the local request and the bare round trip through the same relay. `failover`: how soon a
+prepared query gives the providers of the other data centre, once those here were killed. `rest`:
+what a server sends to the other data centre while idle.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ FAILOVER_SECONDS = 1.0
 
 @asynccontextmanager
 async def open_datacenters(delay: float) -> AsyncIterator[tuple[Relay, Datacenter, Datacenter]]:
-    """Start two data centres that know each other; on exit they are killed and cleared away."""
+    """Start two data centres that know each other; on exit they are killed and removed."""
     supervisor = Supervisor.open(None)
     try:
         async with trio.open_nursery() as nursery:
@@ -60,7 +60,7 @@ async def open_datacenters(delay: float) -> AsyncIterator[tuple[Relay, Datacente
 
 
 async def forwarding(here: Datacenter, there: Datacenter, runs: int) -> Rows:
-    """A read and a write elsewhere, beside the same there and a bare round trip."""
+    """Compare remote reads and writes with local ones plus a bare round trip."""
     async with (
         bare_connection(here, there) as echo,
         catalog.connect(next(iter(here.cluster.servers.values())).address) as near,
@@ -156,7 +156,7 @@ async def until_given(asked: Datacenter, owner: Datacenter) -> float:
 
 
 async def rest(relay: Relay, here: Datacenter, there: Datacenter, seconds: float) -> Rows:
-    """Ask for nothing."""
+    """Measure the WAN traffic of idle servers."""
     hosts = [place.site.host(number) for place in (here, there) for number in (1, 2, 3)]
     gates = [relay.gates[host] for host in hosts]
     before = sum(gate.traffic for gate in gates), sum(gate.packets for gate in gates)

@@ -1,7 +1,7 @@
-"""`systemctl`, as far as the runbooks need it: what real unit files say, as processes of this test.
+"""A minimal `systemctl` for the runbook tests. It runs real unit files as plain processes.
 
-It takes `Environment`, `EnvironmentFile` and `ExecStart` from the unit; the rest is systemd's. Only
-the standard library: each call is a process of its own.
+It takes `Environment`, `EnvironmentFile` and `ExecStart` from the unit; it ignores the rest. It
+imports only the standard library, because each call starts a new process.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ UNITS = Path(__file__).resolve().parents[1] / "deploy"
 HOME = Path(os.environ["RUNBOOK_HOME"])
 """For `NAME.pid` and `NAME.log` of each unit."""
 PLACES: dict[str, str] = json.loads(os.environ["RUNBOOK_PLACES"])
-"""What takes the place of what in the unit files."""
+"""Text substitutions for the unit files."""
 
 
 def start(name: str) -> None:

@@ -1,4 +1,4 @@
-"""Some nodes of kinship in one process, ordered about by JSON lines: see benchmarks/gossip.py.
+"""Some nodes of kinship in one process, controlled by JSON lines: see benchmarks/gossip.py.
 
 `pip install kinship` into any environment whose Python is given as `--kinship-python`.
 """
@@ -32,7 +32,7 @@ def say(**words: Any) -> None:
 
 
 def follow(name: str, node: Any, events: Any) -> None:
-    """Tell all that a node is told."""
+    """Print all events of a node."""
     for member in node.members():
         say(ev="joined", at=name, about=member.name, t=monotonic())
     for event in events:
@@ -65,7 +65,7 @@ def start(order: dict[str, Any], arguments: argparse.Namespace) -> Any:
 
 
 def main() -> None:
-    """Obey until the orders end."""
+    """Execute commands until the input ends."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--profile", default="lan")
     parser.add_argument("--key")
@@ -79,7 +79,7 @@ def main() -> None:
             case "broadcast":
                 say(ev="said", t=monotonic())
                 nodes[order["name"]].broadcast(order["payload"].encode())
-                # It keeps its own broadcasts to itself.
+                # kinship does not deliver a broadcast to its sender.
                 say(ev="user", at=order["name"], about=order["payload"], t=monotonic())
             case "leave":
                 say(ev="leaving", t=monotonic())

@@ -24,7 +24,7 @@ from pysyncobj import (  # type: ignore[import-untyped,import-not-found,unused-i
 
 
 class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
-    """The least replicated object: it counts."""
+    """A minimal replicated object that counts."""
 
     def __init__(self, me: str, others: list[str], conf: Any) -> None:
         self.applied = 0

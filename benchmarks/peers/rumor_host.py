@@ -1,4 +1,4 @@
-"""Some agents of `rumor` in one process, ordered about by JSON lines: see benchmarks/gossip.py."""
+"""Some agents of `rumor` in one process, controlled by JSON lines: see benchmarks/gossip.py."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Host:
         self.agents: dict[str, Agent] = {}
 
     async def run(self, name: str, seeds: list[tuple[str, int]]) -> None:
-        """Run one agent for as long as the process lives, and tell all that it is told."""
+        """Run one agent until the process ends, and print its events."""
         began = monotonic()
         async with open_agent(
             name,
@@ -52,7 +52,7 @@ class Host:
                         say(ev=kind.lower(), at=name, about=about.member.name, t=monotonic())
 
     async def obey(self, order: dict[str, Any]) -> None:
-        """Carry out one order."""
+        """Execute one command."""
         match order["do"]:
             case "start":
                 seeds = [(host, port) for host, port in order["seeds"]]
@@ -69,7 +69,7 @@ class Host:
 
 
 async def main() -> None:
-    """Obey until the orders end."""
+    """Execute commands until the input ends."""
     parser = argparse.ArgumentParser()
     parser.add_argument("--profile", default="lan")
     parser.add_argument("--key")

@@ -51,7 +51,7 @@ def row(figure: str, value: float, unit: str, bound: float | None = None, more: 
 
 
 async def measure_discovery(options: argparse.Namespace) -> Rows:
-    """How soon what one agent writes is seen at another."""
+    """Measure how soon a write at one agent is visible at another."""
     runs = 5 if options.quick else options.runs
     rows = []
     async with open_registry() as registry:
@@ -74,7 +74,7 @@ def spread(found: Mapping[str, float]) -> str:
 
 
 async def measure_waiting(options: argparse.Namespace) -> Rows:
-    """Many who wait for other things, and many who wait for the same."""
+    """Measure many idle blocking queries, and many subscribers of one service."""
     sleepers, crowd = (50, 20) if options.quick else (10_000, 1000)
     writes, seconds = (20, 0.3) if options.quick else (500, 5.0)
     async with open_registry() as registry:

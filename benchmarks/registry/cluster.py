@@ -42,7 +42,7 @@ class Registry:
 
     @property
     def leader(self) -> Agent:
-        """The server that led at last sight."""
+        """The last known leader."""
         return next(one for one in self.servers if one.node is self.cluster.leader)
 
     @property
@@ -57,7 +57,7 @@ class Registry:
 
 @asynccontextmanager
 async def open_registry(*, clients: int = 2) -> AsyncIterator[Registry]:
-    """Start everything anew; on exit it is killed and cleared away."""
+    """Start everything anew; on exit it is killed and removed."""
     http = free_ports(3 + clients)
     ports = ",".join(map(str, http))
     async with open_cluster(PROGRAM, options=["--http", ports]) as cluster:

@@ -1,4 +1,4 @@
-"""The least HTTP client that can load a server: one connection, one request at a time.
+"""A minimal HTTP client that can load a server: one connection, one request at a time.
 
 The same for every server that is compared, so that what differs is the servers'. It takes answers
 with a Content-Length, which all of them give.
@@ -17,7 +17,7 @@ from attrs import define, field, frozen
 
 @frozen
 class Request:
-    """What is sent."""
+    """An HTTP request."""
 
     method: str
     path: str
@@ -31,7 +31,7 @@ class Request:
 
 @frozen
 class Response:
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: dict[str, str]

@@ -1,8 +1,8 @@
-"""Keys written and read per second: over HTTP, in the leader's process, and etcd's beside them.
+"""Measures key-value throughput over HTTP and in the leader's process, compared with etcd.
 
 Over HTTP both are asked by the same client (`benchmarks.registry.http`), by as many connections, at
 the leader's own port: ours by Consul's API, etcd by its JSON gateway. The gateway is etcd's slower
-door (gRPC is the other), so this compares the two HTTP paths, and no more.
+interface (gRPC is the other), so this compares the two HTTP paths, and no more.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ def question(agent: Agent, what: str, name: str) -> Callable[[], Awaitable[objec
 
 
 async def obey(agent: Agent, nursery: trio.Nursery, command: dict[str, Any]) -> None:
-    """Do what a command says."""
+    """Execute one command."""
     match command.pop("cmd"):
         case "role":
             info = await agent.info()

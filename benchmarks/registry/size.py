@@ -1,4 +1,4 @@
-"""What a registry of many instances takes: memory, a snapshot, its restoration, a look-up."""
+"""Measures a large registry: memory, snapshot, restore and lookup."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ async def lookups(address: str, services: int, runs: int) -> list[float]:
 
 
 async def missing(address: str, count: int) -> int:
-    """How many services are not there, and how many instances of every tenth of them."""
+    """Count the missing services, and the missing instances of every tenth service."""
     services = max(1, count // PER_SERVICE)
     stale = Consistency.STALE
     async with catalog.connect(address) as client:

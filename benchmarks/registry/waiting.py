@@ -1,4 +1,4 @@
-"""Who waits for news of the registry, and how soon they have it.
+"""Measures how soon blocking queries and subscribers see a change.
 
 All times are of one clock, in the process that asks; agents are asked over their sockets, and the
 one that is written to is never the one that is waited at.
@@ -21,9 +21,9 @@ from catalog import Client, Service
 from catalog.requests import Get, Lookup, Read
 
 PAUSE_SECONDS = 0.02
-"""Between two changes: at low load, whoever waits is waiting again."""
+"""The pause between two changes, in which the blocking queries are sent again."""
 CALLS_PER_CONNECTION = 500
-"""As many users would: none has more than this."""
+"""The limit on concurrent calls per connection, to simulate many clients."""
 WEB = Service("web", port=8080, tags=("blue",))
 
 
@@ -50,7 +50,7 @@ async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
         index = await writer.put("wake", b"first")
 
         async def change() -> None:
-            await writer.put("wake", b"%d" % index)  # what is the same wakes nobody
+            await writer.put("wake", b"%d" % index)  # an unchanged value wakes no query
 
         async def wait() -> None:
             nonlocal index
@@ -125,7 +125,7 @@ async def woken(
 async def sleepers(
     registry: Registry, count: int, *, writes: int, seconds: float
 ) -> dict[str, float]:
-    """What it costs that many queries wait at one server for what does not change.
+    """Measure the cost of many idle blocking queries at one server.
 
     Processor time of the three servers for the same writes and for the same rest, before those who
     wait have come and while they are there; and how many of them were woken.
@@ -180,7 +180,7 @@ async def costs(
 
 
 async def stir(writer: Client, writes: int) -> None:
-    """Write what nobody waits for, one write after the other."""
+    """Write keys that no query watches, one after another."""
     for number in range(writes):
         await writer.put(f"busy/{number % 100}", os.urandom(16))
 
@@ -214,7 +214,7 @@ async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
                 await trio.sleep(0.1)
         await writer.deregister(WEB.id)
         nursery.cancel_scope.cancel()
-    return taken[1:]  # in the first they are still coming
+    return taken[1:]  # subscribers are still connecting in the first round
 
 
 async def connections(

@@ -21,7 +21,7 @@ from catalog.values.wire import encode
 from quorum.core.messages import Entries
 
 PATIENCE = 40.0
-"""Seconds that anything may take on a busy machine; nothing is measured."""
+"""A generous timeout in seconds, for busy machines."""
 
 
 @define
@@ -59,7 +59,7 @@ class Agents:
         return servers
 
     async def crash(self, name: str) -> None:
-        """End an agent without a farewell."""
+        """Stop an agent without leaving the cluster."""
         self.scopes.pop(name).cancel()
         await self.ended[name].wait()
 
@@ -97,7 +97,7 @@ def eventually() -> Callable[[Callable[[], Awaitable[bool]]], Awaitable[None]]:
 
 @pytest.fixture
 def unused_address() -> Iterator[str]:
-    """A port at which nobody listens."""
+    """An address whose port is closed."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{unused.getsockname()[1]}"

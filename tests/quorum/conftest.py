@@ -40,7 +40,7 @@ class JournalCluster(Cluster[Journal]):
     failures: dict[str, Exception] = field(factory=dict)
 
     def failed(self, name: str, error: Exception) -> None:
-        """Keep it for the test."""
+        """Record the error for the test."""
         self.failures[name] = error
 
     async def agree(self) -> list[bytes]:
@@ -64,6 +64,6 @@ async def cluster(nursery) -> JournalCluster:
 
 @pytest.fixture
 async def real_cluster(nursery) -> JournalCluster:
-    """A cluster on the real clock, for sockets and disks; impatient, so that tests are short."""
+    """A cluster on the real clock, for sockets and disks, with short timeouts."""
     config = Config(heartbeat=0.02, election_timeout=0.15, disk_grace=2.0)
     return JournalCluster(nursery, Journal, Members(voters=NAMES), config)

@@ -1,4 +1,4 @@
-"""Break the rules, one after the other, and see who notices: `python -m tests.sabotage all`."""
+"""Break each rule in turn, and check that a test fails: `python -m tests.sabotage all`."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
 
 
 def examined(row: Row) -> dict[str, Any]:
-    """What became of one row; it is caught if every one of its watchers noticed."""
+    """Run one row. It counts as caught if all its watchers detect it."""
     verdicts = row.verdicts()
     return {
         "name": row.name,

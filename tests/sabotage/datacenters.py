@@ -22,11 +22,11 @@ from tests.sabotage.troubles import Troubles
 
 
 def across(promises: str) -> Troubles:
-    """Return runs of two data centres that must break such a promise."""
+    """Return a watcher that simulates two data centres and expects one of these violations."""
     return Troubles(promises, datacenters=2)
 
 
-# --- whose is what ----------------------------------------------------------------------------
+# --- isolation between data centres ---
 
 
 @broken(across("Crosstalk"))
@@ -38,13 +38,13 @@ def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Crosstalk|Once|Copy|Linearizability|Order"))
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
-    """Answers at home what another data centre was asked."""
+    """An agent answers a request for another data centre locally."""
     patch.setattr(Dispatcher, "is_elsewhere", lambda *_: False)
 
 
 @broken(across("Crosstalk"))
 def event_told_at_home(patch: pytest.MonkeyPatch) -> None:
-    """Takes an event for its own business, as all that concerns gossip."""
+    """An agent fires an event for another data centre locally."""
     is_elsewhere = Dispatcher.is_elsewhere
     patch.setattr(
         Dispatcher,
@@ -57,7 +57,7 @@ def event_told_at_home(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Copy|Order|Convergence|Age|Exception"))
 def followed_at_home(patch: pytest.MonkeyPatch) -> None:
-    """Begins a subscription in another data centre, and goes on with it at home."""
+    """A subscription to another data centre continues in the local one."""
     ask = Scoped.ask
 
     async def sabotaged(catalog: Any, request: Any) -> Any:
@@ -70,7 +70,7 @@ def followed_at_home(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Crosstalk"))
 def origin_not_told(patch: pytest.MonkeyPatch) -> None:
-    """Says of instances found elsewhere that they are here."""
+    """A query reports remote instances as local."""
     execute = failover.execute
 
     async def sabotaged(request: Any, **options: Any) -> Any:
@@ -82,18 +82,18 @@ def origin_not_told(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(agent, "execute", sabotaged)
 
 
-# --- the way there ----------------------------------------------------------------------------
+# --- forwarding ---
 
 
 @broken(across("Once"))
 def write_sent_again(patch: pytest.MonkeyPatch) -> None:
-    """Sends a write again when contact is lost, though it may have happened."""
+    """A server sends a write again when contact is lost, though it may have happened."""
     patch.setattr(Write, "REPEATABLE", True)
 
 
 @broken(across("Once|Linearizability"))
 def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
-    """Says that nothing was written when it cannot know."""
+    """A server says that nothing was written when it cannot know."""
     ask = Forwarder.ask
 
     async def sabotaged(forwarder: Forwarder, request: Any, **options: Any) -> Any:
@@ -107,7 +107,7 @@ def lost_write_called_undone(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Autonomy"))
 def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
-    """Needs the leave of one data centre for a write in another, as Consul does for its tokens."""
+    """Each write depends on a primary data centre, as Consul's tokens do."""
     answer = Dispatcher.answer
 
     async def sabotaged(dispatcher: Dispatcher, request: Any, *, direct: bool = False) -> Any:
@@ -123,7 +123,7 @@ def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Reunion|Failover|Reach"))
 def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
-    """Leaves it to each server to meet the other data centres."""
+    """Servers do not bring their local peers into the WAN pool."""
 
     async def sabotaged(*_: object) -> None:
         await trio.sleep_forever()
@@ -136,5 +136,5 @@ def neighbours_not_brought_in(patch: pytest.MonkeyPatch) -> None:
 
 @broken(across("Failover"))
 def failover_not_followed(patch: pytest.MonkeyPatch) -> None:
-    """Keeps a query's failover, and does not look elsewhere."""
+    """A prepared query ignores its failover settings."""
     patch.setattr(failover, "candidates", lambda *_: [])

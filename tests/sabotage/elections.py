@@ -22,7 +22,7 @@ TESTS = "tests/quorum/core/test_election.py::"
     Seeds("Vote durability|Election Safety", {"faults": CRASHES}), Orders("Vote durability", 3, 6)
 )
 def second_vote(patch):
-    """Grants a second vote in a term."""
+    """A server grants a second vote in a term."""
     handle = election.on_request_vote
 
     def sabotaged(state, sender, request):
@@ -35,7 +35,7 @@ def second_vote(patch):
 
 @broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}))
 def vote_cleared(patch):
-    """Forgets its vote when it hears the leader of the same term."""
+    """A server forgets its vote when it hears the leader of the same term."""
     follow = roles.become_follower
 
     def sabotaged(state, term, leader, because):
@@ -50,14 +50,14 @@ def vote_cleared(patch):
     Orders("Vote durability", 3, 7, {"crashes": 1}),
 )
 def vote_forgotten(patch):
-    """Restarts without its vote: the vote was never made durable."""
+    """A server restarts without its vote: the vote was never made durable."""
     load = SimulatedDisk.load
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None))
 
 
 @broken(Seeds("Term durability"))
 def term_forgotten(patch):
-    """Restarts with the term of its last entry: the term itself was never made durable."""
+    """A server restarts with the term of its last entry: the term itself was never made durable."""
     load = SimulatedDisk.load
 
     def sabotaged(disk):
@@ -70,7 +70,7 @@ def term_forgotten(patch):
 
 @broken(CrashPoints())
 def hard_state_forgotten(patch):
-    """Restarts without term and vote."""
+    """A server restarts without term and vote."""
     load = SimulatedDisk.load
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
@@ -109,7 +109,7 @@ def term_written_after_entries(patch):
 
 @broken(Seeds("durability|Acknowledgement"), Orders("Term durability", 2, 1))
 def said_too_early(patch):
-    """Sends what the disk does not have yet."""
+    """The server sends messages before the state behind them is durable."""
 
     def sabotaged(raft):
         state = raft._state
@@ -121,7 +121,7 @@ def said_too_early(patch):
 
 @broken(Seeds(ELECTED))
 def votes_counted_by_number(patch):
-    """Counts votes, not voters, so that a repeated answer counts twice."""
+    """A server counts votes, not voters, so that a repeated answer counts twice."""
     handle, number = election.on_vote_reply, count()
     patch.setattr(
         election, "won", lambda members, votes: 2 * sum(votes.values()) > len(members.voters)
@@ -135,7 +135,7 @@ def votes_counted_by_number(patch):
 
 @broken(Named("tests/quorum/core/test_paper.py::test_votes_of_another_term_do_not_count"))
 def stale_votes_counted(patch):
-    """Counts votes of an earlier term for its candidacy in this one."""
+    """A server counts votes of an earlier term for its candidacy in this one."""
     handle = election.on_vote_reply
 
     def sabotaged(state, sender, reply):
@@ -161,7 +161,7 @@ def refused_vote_granted_later(patch):
 
 @broken(Seeds(ELECTED), Orders("Leader Completeness", 3, 8, INSTANT))
 def log_not_compared(patch):
-    """Votes for candidates whose log is behind its own."""
+    """A server votes for candidates whose log is behind its own."""
     handle = election.on_request_vote
 
     def sabotaged(state, sender, request):
@@ -172,7 +172,7 @@ def log_not_compared(patch):
 
 @broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}))
 def length_only(patch):
-    """Compares logs by length, not by the term of the last entry first."""
+    """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote
 
     def sabotaged(state, sender, request):
@@ -183,7 +183,7 @@ def length_only(patch):
 
 @broken(Named(TESTS + "test_votes_go_to_logs_that_are_at_least_as_up_to_date"))
 def both_must_be_newer(patch):
-    """Demands that a candidate's last term and its length are both at least its own."""
+    """A server demands that a candidate's last term and its length are both at least its own."""
     handle = election.on_request_vote
 
     def sabotaged(state, sender, request):
@@ -203,7 +203,7 @@ def minority_elects(patch):
 
 @broken(Seeds(ELECTED, {"faults": CHANGES}, first=50))
 def learners_elect(patch):
-    """Asks learners for their votes, and counts them."""
+    """A server asks learners for their votes, and counts them."""
     won = majority.won
 
     def sabotaged(members, votes):
@@ -218,7 +218,7 @@ def learners_elect(patch):
 
 @broken(Seeds("Liveness", {"faults": CHANGES}))
 def newcomers_do_not_vote(patch):
-    """A new voter that has not heard of its promotion refuses to vote."""
+    """A new voter refuses to vote until it learns of its promotion."""
     handle = election.on_request_vote
 
     def sabotaged(state, sender, request):
@@ -230,7 +230,7 @@ def newcomers_do_not_vote(patch):
 
 @broken(Seeds("Liveness"))
 def campaigns_once(patch):
-    """Campaigns in one term only: safe, and stuck after a split vote."""
+    """A server campaigns in one term only: safe, and stuck after a split vote."""
     expire = election.election_timeout
 
     def sabotaged(state):
@@ -244,7 +244,7 @@ def campaigns_once(patch):
 
 @broken(Named("tests/quorum/core/test_replication.py::test_a_leader_of_the_past_learns_the_term"))
 def old_leader_not_corrected(patch):
-    """Drops messages of older terms in silence: whoever is ahead in term never gets back in."""
+    """Messages of older terms get no reply, so a server with a higher term never rejoins."""
     correct = Raft._reject_stale
 
     def sabotaged(raft, sender, message):
@@ -276,19 +276,19 @@ def living_leader_ignored(patch):
 
 @broken(Named(TESTS + "test_a_leader_without_contact_to_a_majority_steps_down"))
 def lonely_leader_stays(patch):
-    """Leads on without contact to a majority, and so keeps a bridge from electing another."""
+    """A leader without a majority does not step down, which blocks the election of another."""
     patch.setattr(roles, "quorum_contact", lambda state: state.now)
 
 
 @broken(Named(TESTS + "test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign"))
 def stalled_disk_leads(patch):
-    """Leads on while its disk hangs: heartbeats go out, and nothing is ever committed."""
+    """A leader with a stalled disk keeps sending heartbeats, and nothing is committed."""
     patch.setattr(State, "stalled", property(lambda _: False))
 
 
 @broken(Named(TESTS + "test_timeout_now_of_another_term_or_sender_is_ignored"))
 def anybody_may_send_timeout_now(patch):
-    """Campaigns when told to by a leader of the past."""
+    """The server accepts TimeoutNow from a leader of an older term."""
     handle = election.on_timeout_now
 
     def sabotaged(state, _sender, message):
@@ -299,7 +299,7 @@ def anybody_may_send_timeout_now(patch):
 
 @broken(Named("tests/quorum/core/test_membership.py::test_leadership_moves_on_request"))
 def asks_before_a_transfer(patch):
-    """Asks with PreVote although the leader told it to campaign: all refuse, a leader is alive."""
+    """The target of a transfer uses PreVote, which fails because the leader is alive."""
     campaign = election.campaign
 
     def sabotaged(state, *, pre_vote, disrupt=False):
@@ -310,7 +310,7 @@ def asks_before_a_transfer(patch):
 
 @broken(Seeds("Liveness", {"faults": PAUSES}))
 def transfer_never_over(patch):
-    """Never clears the note that leadership is being handed over: it refuses for ever."""
+    """A leadership transfer never times out, so the leader refuses proposals for ever."""
 
     def sabotaged(state):
         transfer, peer = (

@@ -318,7 +318,7 @@ def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Chaos("Exception|Rest|Farewell"))
 def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
-    """Any ack ends the probe, whoever sent it and for whatever ping."""
+    """Any ack ends the probe, regardless of its sender and sequence number."""
 
     def sabotaged(state: State, _: object) -> None:
         state.probe = None

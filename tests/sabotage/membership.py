@@ -37,7 +37,7 @@ def one_majority_elects(patch):
 
 @broken(Seeds("Configuration", {"faults": CHANGES}))
 def joint_skipped(patch):
-    """Goes straight from one set of voters to any other."""
+    """A server goes straight from one set of voters to any other."""
     patch.setattr(membership, "_towards", lambda old, new: evolve(new, learners=old.learners[:0]))
 
 
@@ -68,7 +68,7 @@ def change_before_first_commit(patch):
 
 @broken(Seeds("Configuration", {"faults": CHANGES}))
 def changes_overlap(patch):
-    """Begins a change of members while the one before is not committed."""
+    """A server begins a change of members while the one before is not committed."""
     propose = membership.on_members_proposed
 
     def sabotaged(state, event):
@@ -81,7 +81,7 @@ def changes_overlap(patch):
 
 @broken(Seeds("Configuration", {"faults": CHANGES}, first=55))
 def configuration_kept(patch):
-    """Goes on by a configuration whose entry was truncated."""
+    """The server keeps using a configuration whose entry was truncated."""
     truncate = Log.truncate
 
     def sabotaged(log, start):
@@ -94,7 +94,7 @@ def configuration_kept(patch):
 
 @broken(Seeds("Configuration|Commit|Election", {"faults": CHANGES}))
 def in_force_when_committed(patch):
-    """Goes by a configuration only when it is committed, not as soon as it is in the log."""
+    """A configuration takes effect when it is committed, instead of when it is appended."""
     states = {}
     hear = Raft._handle
 
@@ -115,25 +115,25 @@ def in_force_when_committed(patch):
 
 @broken(Seeds("Configuration", {"faults": CHANGES}))
 def removed_leader_stays(patch):
-    """Leads on after its own removal is committed."""
+    """A leader stays in office after its own removal is committed."""
     patch.setattr(membership, "is_removed", lambda _: False)
 
 
 @broken(Named(TESTS + "test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down"))
 def removed_leader_goes_early(patch):
-    """Steps down as soon as its removal is in its log, not when it is committed."""
+    """A server steps down as soon as its removal is in its log, not when it is committed."""
     patch.setattr(membership, "is_removed", lambda state: state.id not in state.log.members.voters)
 
 
 @broken(Named(TESTS + "test_a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected"))
 def demoted_server_gives_up(patch):
-    """Does not stand for election although its demotion is in its own log only."""
+    """A server does not stand for election although its demotion is in its own log only."""
     patch.setattr(membership, "may_lead", lambda state: state.log.members.is_voter(state.id))
 
 
 @broken(Named(TESTS + "test_a_learner_that_is_too_slow_stays_one"))
 def slow_learner_promoted(patch):
-    """Makes a voter of a learner that has not caught up."""
+    """A server makes a voter of a learner that has not caught up."""
     watch = membership.watch_learner
 
     def sabotaged(state, name, peer):
@@ -145,7 +145,7 @@ def slow_learner_promoted(patch):
 
 @broken(Named(TESTS + "test_compare_and_set_on_the_configuration"))
 def expectation_ignored(patch):
-    """Changes members although they are not those that the operator decided about."""
+    """A server changes members although they are not those that the operator decided about."""
     propose = membership.on_members_proposed
     patch.setattr(
         membership,
@@ -156,7 +156,7 @@ def expectation_ignored(patch):
 
 @broken(Seeds("Configuration|Snapshot|Commit|Liveness", {"faults": CHANGES}))
 def configuration_lost_in_snapshot(patch):
-    """Leaves the members out of its snapshots."""
+    """A server leaves the members out of its snapshots."""
     mark_at = Log.mark_at
     patch.setattr(Log, "mark_at", lambda log, index: evolve(mark_at(log, index), members=Members()))
 
@@ -180,7 +180,7 @@ def newer_configuration_survives_snapshot(patch):
     )
 )
 def log_kept_under_a_snapshot(patch):
-    """Keeps the entries behind a snapshot that its log disagrees with."""
+    """A server keeps the entries behind a snapshot that its log disagrees with."""
 
     def sabotaged(log, mark):
         stop = log.last_index + 1
@@ -192,7 +192,7 @@ def log_kept_under_a_snapshot(patch):
 
 @broken(Seeds("Term durability|No exception|Vote durability", {"faults": CRASHES, "steps": 800}))
 def term_of_the_snapshot(patch):
-    """Takes over the term of a snapshot's last entry as its own."""
+    """A server takes over the term of a snapshot's last entry as its own."""
     install = snapshots._install
 
     def sabotaged(state, mark):
@@ -211,7 +211,7 @@ def nothing_sent_when_compacted(patch):
 
 @broken(Seeds("Liveness", first=154))
 def lost_snapshot_awaited(patch):
-    """Waits for ever for a snapshot that was lost on its way."""
+    """A server waits for ever for a snapshot that was lost on its way."""
     handle = snapshots.on_snapshot_sent
 
     def sabotaged(state, event):
@@ -227,7 +227,7 @@ def lost_snapshot_awaited(patch):
     )
 )
 def only_the_report_ends_a_snapshot(patch):
-    """Goes on to wait for the word that a snapshot has arrived, although an answer shows it."""
+    """The leader waits for a snapshot's receipt although a reply proves its installation."""
     handle = Progress.matched
 
     def sabotaged(peer, match):

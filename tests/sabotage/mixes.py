@@ -1,4 +1,4 @@
-"""Mixes of faults and settings under which some broken rules show sooner than under any."""
+"""Fault mixes and settings that expose certain broken rules quickly."""
 
 from __future__ import annotations
 
@@ -34,10 +34,10 @@ DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)
 """Leaders that are cut off with clocks that differ by so much, 1.5 / 0.5, and not more."""
 
 ELECTED = "Election|Leader Completeness|State Machine Safety"
-"""Promises that fall with the rules of elections."""
+"""The invariants that depend on the election rules."""
 
 LOGS = "Acknowledgement|Log Matching|State Machine Safety"
-"""Promises that fall with the rules of replication."""
+"""The invariants that depend on the replication rules."""
 
 INSTANT = {"timeouts": 2, "instant_disks": True}
 """A search that goes deep in elections."""

@@ -19,13 +19,13 @@ LEASED = {"config": LEASES, "faults": DRIFTING, "steps": 800}
 
 @broken(Seeds(STALE, {"faults": PARTITIONS, "config": PLAIN}, first=20))
 def read_unconfirmed(patch):
-    """Answers reads without asking a majority whether it still leads."""
+    """A server answers reads without asking a majority whether it still leads."""
     patch.setattr(reads, "confirmed_round", lambda _: 10**9)
 
 
 @broken(Seeds(STALE, {"faults": PARTITIONS, "config": PLAIN}))
 def read_by_earlier_round(patch):
-    """An answer to any question of this term, also from before the read, confirms it."""
+    """A reply to a round from before the read confirms it."""
     begin = reads._begin
 
     def sabotaged(state, asker):
@@ -51,7 +51,7 @@ def read_before_first_commit(patch):
 
 @broken(Seeds(STALE))
 def read_not_waited_for(patch):
-    """Answers a read before the machine has caught up."""
+    """A server answers a read before the machine has caught up."""
     answer = reads.answer
 
     def sabotaged(state):
@@ -77,7 +77,7 @@ def learners_confirm(patch):
 
 @broken(Named(TESTS + "test_an_answer_to_a_question_of_an_earlier_life_answers_nothing"))
 def questions_numbered_anew(patch):
-    """Numbers its questions from 1 in each life: an old answer is taken for a newer one's."""
+    """Request IDs restart at 1 after a restart, so an old reply matches a new request."""
 
     def sabotaged(state):
         state.context += 1
@@ -90,7 +90,7 @@ def questions_numbered_anew(patch):
     Named(TESTS + "test_a_linearizable_read_trusts_no_proof_before_it_even_if_no_time_has_passed")
 )
 def proof_of_the_same_moment(patch):
-    """Takes a proof for new because the clock has not moved since."""
+    """An earlier confirmation serves a new read because the clock has not advanced."""
     handle = reads.on_read_requested
 
     def sabotaged(state, event):
@@ -101,7 +101,7 @@ def proof_of_the_same_moment(patch):
 
 @broken(Named(TESTS + "test_the_age_of_a_read_counts_from_before_its_proof_was_asked_for"))
 def age_counts_from_the_answer(patch):
-    """Takes a state for as fresh as the answer that proved it, not as the question."""
+    """The age of a read counts from the reply instead of from the request."""
     handle = reads.on_read_index_reply
 
     def sabotaged(state, reply):
@@ -114,13 +114,13 @@ def age_counts_from_the_answer(patch):
 
 @broken(Seeds(STALE, LEASED, first=50))
 def lease_for_ever(patch):
-    """Trusts its lease for as long as it believes that it leads."""
+    """A server trusts its lease for as long as it believes that it leads."""
     patch.setattr(reads, "holds_lease", lambda state: state.commit >= state.term_start)
 
 
 @broken(Named("tests/quorum/core/test_lease.py::test_a_lease_ends_in_time_when_nobody_answers"))
 def lease_of_two_timeouts(patch):
-    """Trusts its lease for longer than its followers ignore candidates."""
+    """A server trusts its lease for longer than its followers ignore candidates."""
     end = lease.lease_end
     patch.setattr(lease, "lease_end", lambda state: end(state) + 2 * state.config.election_timeout)
 
@@ -136,7 +136,7 @@ def lease_counts_from_the_answer(patch):
 
 @broken(Named("tests/quorum/core/test_lease.py::test_a_lease_is_given_away_before_leadership_is"))
 def lease_kept_in_a_transfer(patch):
-    """Reads under its lease although it has told another server to campaign."""
+    """A server reads under its lease although it has told another server to campaign."""
     end = lease.lease_end
 
     def sabotaged(state):
@@ -154,7 +154,7 @@ def lease_kept_in_a_transfer(patch):
     )
 )
 def restarted_voter_forgets_the_lease(patch):
-    """Votes right after a restart, though before it a leader was promised that nobody would."""
+    """A restarted server votes immediately, although a lease that it granted may still last."""
     start = Raft.__init__
 
     def sabotaged(raft, *arguments, **options):
@@ -181,7 +181,7 @@ def clocks_beyond_the_bound(_patch):
 
 @broken(Named(TESTS + "test_a_leader_that_was_replaced_answers_no_read"))
 def readers_left_waiting(patch):
-    """Forgets, when it loses its leadership, those who wait for it to be confirmed."""
+    """A leader that steps down never answers its unconfirmed reads."""
 
     def sabotaged(state):
         state.reads.clear()
@@ -192,7 +192,7 @@ def readers_left_waiting(patch):
 
 @broken(Seeds("Liveness|Deadline"))
 def lost_question_awaited(patch):
-    """Waits for ever for the leader's answer to a question that got lost."""
+    """A server waits for ever for the leader's answer to a question that got lost."""
     patch.setattr(reads, "expire_asked", lambda _: None)
     patch.setattr(reads, "forget_asked", lambda _: None)
 

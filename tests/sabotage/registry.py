@@ -1,8 +1,7 @@
 """Broken rules of the registry: `python -m tests.sabotage.registry` says what each breaks.
 
-The rows are mistakes that somebody could make, and some that Consul or its clients have made. What
-must notice is the simulator of the whole registry, from seeds as they come. `datacenters` has those
-that concern several data centres.
+The rows are plausible mistakes, some of which Consul or its clients have made. The registry's
+simulator must detect each of them. `datacenters` has the rows about several data centres.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ from tests.sabotage.troubles import Troubles
 
 @broken(Troubles("Lock-delay"))
 def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
-    """Gives a lock to the next one at once, while its former holder may not know yet."""
+    """A lock can be acquired during its lock-delay."""
     acquire = Locks.acquire
 
     def sabotaged(locks: Locks, command: Any, index: int, _: int) -> Any:
@@ -59,7 +58,7 @@ def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Exclusion"))
 def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
-    """Lets whoever asks last have the lock."""
+    """Any session can acquire a lock that is already held."""
     acquire = Locks.acquire
 
     def sabotaged(locks: Locks, command: Any, index: int, stamp: int) -> Any:
@@ -75,25 +74,25 @@ def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Fencing"))
 def fencing_token_not_counted(patch: pytest.MonkeyPatch) -> None:
-    """Gives every holder the same number, so that a late one cannot be told from the holder."""
+    """Every holder gets the same fencing token."""
     patch.setattr(KeyTable, "next_lock", lambda *_: 1)
 
 
 @broken(Troubles("TTL"))
 def session_expires_early(patch: pytest.MonkeyPatch) -> None:
-    """Ends a session before the time that its owner may count on."""
+    """A server ends a session before the time that its owner may count on."""
     patch.setattr(leases, "GRACE_FACTOR", 0.5)
 
 
 @broken(Troubles("TTL"))
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
-    """Answers a renewal, and goes on counting from when the session began."""
+    """A server answers a renewal, and goes on counting from when the session began."""
     patch.setattr(SessionClock, "renew", lambda *_, **__: True)
 
 
 @broken(Troubles("Abandoned"))
 def session_never_expires(patch: pytest.MonkeyPatch) -> None:
-    """Leaves the locks of the dead locked for ever."""
+    """Sessions never expire, so crashed holders keep their locks."""
     patch.setattr(SessionClock, "follow", lambda *_, **__: None)
 
 
@@ -105,7 +104,7 @@ def session_never_expires(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
-    """Relies on the servers alone, which know sessions and not their tasks."""
+    """Two tasks of one session can hold the same lock."""
     patch.setattr(
         LiveSession,
         "reserve",
@@ -118,7 +117,7 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Linearizability"))
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
-    """Answers a default read with what this server has, as if it were the newest."""
+    """A server answers a default read with what this server has, as if it were the newest."""
     prepare = Replica._prepare
 
     async def sabotaged(
@@ -134,7 +133,7 @@ def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Linearizability"))
 def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
-    """Writes whatever index the caller wants to compare with."""
+    """Compare and set writes without comparing the index."""
     put = KeyTable.put
     patch.setattr(
         KeyTable, "put", lambda table, command, index: put(table, evolve(command, cas=None), index)
@@ -143,7 +142,7 @@ def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Age"))
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
-    """Says of every stale answer that it is as of now."""
+    """Stale results report an age of zero."""
     patch.setattr(Replica, "age", property(lambda _: 0.0))
 
 
@@ -155,7 +154,7 @@ def age_hidden(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
-    """Forgets that an answer may have waited for a process that stood still."""
+    """The age of a result ignores the time for which the client was paused."""
     take = Following._take
 
     def sabotaged(following: Any, news: Any, *, asked: float) -> None:
@@ -166,7 +165,7 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Index"))
 def answered_without_news(patch: pytest.MonkeyPatch) -> None:
-    """Answers a question that is to wait for news at once."""
+    """A blocking query returns immediately, without a change."""
 
     async def sabotaged(_: Replica, __: object, ___: int, found: Any) -> Any:
         await trio.lowlevel.checkpoint()
@@ -180,7 +179,7 @@ def answered_without_news(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Order|Copy|Convergence"))
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
-    """Sends only the newest of several changes since the last answer."""
+    """A server sends only the newest of several changes since the last answer."""
     since = History.since
 
     def sabotaged(history: History, name: str, after: int) -> Any:
@@ -192,7 +191,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Order|Copy|Convergence"))
 def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
-    """Takes its history for complete although a snapshot was put in its place."""
+    """A server takes its history for complete although a snapshot was put in its place."""
     put_in_place = WatchedRegistry._put_in_place
 
     def sabotaged(registry: Any, *arguments: Any) -> None:
@@ -207,7 +206,7 @@ def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Zombie|Registration"))
 def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
-    """Never removes what only the catalog has."""
+    """Anti-entropy never removes entries that only the catalog has."""
     patch.setattr(
         anti_entropy,
         "difference",
@@ -221,7 +220,7 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Lost|Zombie"))
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
-    """Writes when asked to, and never looks whether it is still there."""
+    """The agent never compares its registrations with the catalog."""
 
     async def sabotaged(_: AntiEntropy) -> None:
         await trio.sleep_forever()
@@ -231,7 +230,7 @@ def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Gossip|Lost"))
 def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
-    """Leaves a node critical that gossip has found alive again."""
+    """A server leaves a node critical that gossip has found alive again."""
     member = reconcile._reconcile_member
 
     def sabotaged(one: Any, view: Any) -> Iterator[Any]:
@@ -246,7 +245,7 @@ def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
 
 @broken(Troubles("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
-    """Applies an entry by the time at which this server happens to apply it."""
+    """A server applies an entry by the time at which this server happens to apply it."""
     perform = Registry._perform
 
     def sabotaged(registry: Registry, command: Any, index: int, _: int) -> Any:
@@ -262,7 +261,7 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     )
 )
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
-    """Validates commands when they are applied: a later version would refuse old ones."""
+    """A server validates commands when they are applied: a later version would refuse old ones."""
     patch.setattr(state, "decode", lambda payload: loads(payload, Command, validate=True))
 
 

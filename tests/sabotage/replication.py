@@ -23,7 +23,7 @@ TESTS = "tests/quorum/core/test_replication.py::"
 
 @broken(Seeds("Acknowledgement"), Orders("Acknowledgement", 2, 6))
 def acknowledged_too_early(patch):
-    """Acknowledges entries that are still on their way to the disk."""
+    """A server acknowledges entries that are still on their way to the disk."""
     answer = State.acknowledge
     patch.setattr(
         State,
@@ -53,7 +53,7 @@ def own_disk_assumed(patch):
 
 @broken(Seeds("State Machine Safety", {"faults": CRASHES}))
 def applied_too_early(patch):
-    """Applies what is committed, but not on its own disk yet."""
+    """A server applies what is committed, but not on its own disk yet."""
     apply = Raft._apply
 
     def sabotaged(raft):
@@ -67,7 +67,7 @@ def applied_too_early(patch):
 
 @broken(Seeds("Commit"), Orders("Commit", 2, 16, {"timeouts": 2, "crashes": 1}))
 def old_term_counted(patch):
-    """Commits an entry of an older term because a majority has it (Figure 8)."""
+    """A server commits an entry of an older term because a majority has it (Figure 8)."""
     advance = replication.advance_commit
 
     def sabotaged(state):
@@ -92,7 +92,7 @@ def old_term_stops_commits(patch):
 
 @broken(Seeds("Commit"))
 def median_of_the_unsorted(patch):
-    """Takes the middle one of the followers' match indexes without sorting them."""
+    """A server takes the middle one of the followers' match indexes without sorting them."""
 
     def sabotaged(voters, values, absent):
         return [values.get(voter, absent) for voter in voters][len(voters) // 2]
@@ -113,7 +113,7 @@ def learners_commit(patch):
 
 @broken(Seeds("Log Matching"), Orders("Log Matching", 2, 11, {"requests": 1, "repeats": 1}))
 def matching_truncated(patch):
-    """Truncates whatever follows, although the entries are the same."""
+    """A server truncates whatever follows, although the entries are the same."""
     patch.setattr(Log, "agreement", lambda _log, entries: entries.first - 1)
 
 
@@ -122,13 +122,13 @@ def matching_truncated(patch):
     Orders("Acknowledgement", 3, 7, {**INSTANT, "crashes": 1}),
 )
 def conflict_kept(patch):
-    """Appends only beyond its log's end, and never looks whether what it has agrees."""
+    """A server appends only beyond its log's end, and never looks whether what it has agrees."""
     patch.setattr(Log, "agreement", lambda log, entries: min(entries.last, log.last_index))
 
 
 @broken(Seeds(LOGS + "|Liveness|Cluster clock", {"faults": CRASHES, "steps": 800}))
 def consistency_unchecked(patch):
-    """Accepts entries whatever comes before them."""
+    """A server accepts entries whatever comes before them."""
     handle = replication.on_append_entries
 
     def sabotaged(state, sender, message):
@@ -160,7 +160,7 @@ def unknown_past_trusted(patch):
 
 @broken(Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}))
 def last_index_committed(patch):
-    """Takes min(leaderCommit, last entry of its log) for the commit index."""
+    """A server takes min(leaderCommit, last entry of its log) for the commit index."""
     handle = replication.on_append_entries
 
     def sabotaged(state, sender, message):
@@ -172,7 +172,7 @@ def last_index_committed(patch):
 
 @broken(Seeds("Commit|State Machine Safety|No exception"))
 def commit_falls(patch):
-    """Takes over the leader's commit index, also from a message that was overtaken."""
+    """A follower lowers its commit index after a reordered message."""
     handle = replication.on_append_entries
 
     def sabotaged(state, sender, message):
@@ -184,7 +184,7 @@ def commit_falls(patch):
 
 @broken(Seeds("Match"), Orders("Match", 2, 15, {"requests": 1, "heartbeats": 1}))
 def match_falls(patch):
-    """Believes an answer that was overtaken by a better one."""
+    """The leader lowers matchIndex after a reordered reply."""
     handle = Progress.matched
 
     def sabotaged(peer, match):
@@ -196,7 +196,7 @@ def match_falls(patch):
 
 @broken(Named(TESTS + "test_replies_of_other_terms"))
 def stale_replies_counted(patch):
-    """Counts the answer of a follower to an earlier term of the same leader."""
+    """A server counts the answer of a follower to an earlier term of the same leader."""
     receive = Raft._receive
 
     def sabotaged(raft, sender, message, server_id):
@@ -209,7 +209,7 @@ def stale_replies_counted(patch):
 
 @broken(Named(TESTS + "test_replies_of_other_terms"))
 def higher_term_in_a_reply_ignored(patch):
-    """Goes on leading although an answer shows that there is a newer term."""
+    """A server goes on leading although an answer shows that there is a newer term."""
     notice = Raft._notice_term
 
     def sabotaged(raft, sender, term):
@@ -221,13 +221,13 @@ def higher_term_in_a_reply_ignored(patch):
 
 @broken(Named(TESTS + "test_an_answer_from_before_a_peer_was_added_counts_for_nothing"))
 def former_life_trusted(patch):
-    """Counts what a server acknowledged before it was removed and added again."""
+    """A server counts what a server acknowledged before it was removed and added again."""
     patch.setattr(Progress, "since", property(lambda _: -1, lambda _, __: None))
 
 
 @broken(Seeds("Liveness"))
 def refusals_ignored(patch):
-    """Never goes back when a follower refuses: safe, and stuck."""
+    """A server never goes back when a follower refuses: safe, and stuck."""
     handle = replication.on_append_reply
 
     def sabotaged(state, sender, reply):
@@ -239,19 +239,19 @@ def refusals_ignored(patch):
 
 @broken(Named(TESTS + "test_a_divergence_of_many_terms_heals_in_as_many_round_trips"))
 def one_step_back(patch):
-    """Goes back one entry for each refusal: a long divergence takes for ever to heal."""
+    """A server goes back one entry for each refusal: a long divergence takes for ever to heal."""
     patch.setattr(Log, "last_within", lambda _log, index, _term: index)
 
 
 @broken(Named(TESTS + "test_a_leader_without_a_majority_refuses_once_its_limit_is_reached"))
 def never_overloaded(patch):
-    """Takes proposals without a bound while no majority acknowledges them."""
+    """A server takes proposals without a bound while no majority acknowledges them."""
     patch.setattr(State, "overloaded", property(lambda _: False))
 
 
 @broken(Named(TESTS + "test_the_window_bounds_what_is_on_its_way"))
 def no_window(patch):
-    """Sends ahead without a bound to a follower that does not answer."""
+    """A server sends ahead without a bound to a follower that does not answer."""
     ready = Progress.ready
 
     def sabotaged(peer, *window):
@@ -262,7 +262,7 @@ def no_window(patch):
 
 @broken(Seeds("Exactly once|Linearizability"))
 def forwarded_twice(patch):
-    """Appends what a follower passes on once more when the message comes twice."""
+    """A server appends what a follower passes on once more when the message comes twice."""
     handle = forwarding.on_forward
 
     def sabotaged(state, sender, message):
@@ -304,7 +304,7 @@ def tail_forgotten(patch):
 
 @broken(Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}))
 def disk_loses_writes(patch):
-    """Takes the entries of one write in ten for written although they are not."""
+    """A server takes the entries of one write in ten for written although they are not."""
     carry_out, calls = SimulatedDisk._carry_out, [0]
 
     def sabotaged(disk, order):

@@ -1,8 +1,9 @@
-"""A row of the sabotage table: a rule broken on purpose, and what must notice.
+"""A row of the sabotage table: a deliberately broken rule, and the checks that must detect it.
 
 A row is a function that breaks one rule of the shipped code, by patches that are taken back; its
-docstring is the mistake in a sentence. `@broken` says who must notice: runs of the simulator from
-seeds, the search of every order of events, the crash at every effect, or a test by its name.
+docstring is the mistake in a sentence. `@broken` names the watchers that must detect it: runs of
+the simulator from seeds, the search of every order of events, the crash at every effect, or a test
+by its name.
 """
 
 from __future__ import annotations
@@ -35,20 +36,20 @@ SECONDS_MAX = 120
 
 @frozen
 class Verdict:
-    """What one watcher said of a broken rule."""
+    """The result of one watcher for a broken rule."""
 
     by: str
-    """The watcher, and what it noticed; or who should have."""
+    """The watcher's name, and the violation that it found or expected."""
     caught: bool
     seeds: int = 0
     """Seeds that it took; 0 where seeds play no part."""
 
 
 class Watcher(Protocol):
-    """Somebody who must notice."""
+    """A check that must detect a broken rule."""
 
     def watch(self, row: Row) -> Verdict:
-        """Look at the core with the row's rule broken; it is whole again afterwards."""
+        """Run the check with the row's rule broken, then undo the patch."""
         ...
 
 
@@ -61,7 +62,7 @@ class Row:
 
     @property
     def name(self) -> str:
-        """What the command calls it."""
+        """The row's name on the command line."""
         return self.break_rule.__name__
 
     @property
@@ -70,7 +71,7 @@ class Row:
         return " ".join((self.break_rule.__doc__ or "").split())
 
     def verdicts(self) -> list[Verdict]:
-        """What each watcher says."""
+        """Run each watcher and return the results."""
         return [watcher.watch(self) for watcher in self.watchers]
 
 
@@ -81,10 +82,10 @@ def broken(*watchers: Watcher) -> Callable[[Callable[[pytest.MonkeyPatch], None]
 
 @frozen
 class Seeds:
-    """Runs of the simulator, seed by seed, until one breaks a promise that stands on this rule."""
+    """Simulates seed after seed until one violates an invariant that depends on the rule."""
 
     promises: str
-    """A regular expression for the names of those promises."""
+    """A regular expression for the names of those invariants."""
     options: dict[str, Any] = field(factory=dict)
     """For `run`: most rows are found by seeds as they come, some need a certain mix of faults."""
     first: int = 1

@@ -16,7 +16,7 @@ REPEATED = "Exactly once|State Machine Safety|Linearizability"
 
 @broken(Seeds("Exactly once"))
 def repetition_applied(patch):
-    """Applies a command once more when its client asks again."""
+    """A server applies a command once more when its client asks again."""
     decide = Sessions._command
 
     def sabotaged(sessions, session, sequence):
@@ -28,7 +28,7 @@ def repetition_applied(patch):
 
 @broken(Seeds(REPEATED, {"faults": CRASHES, "steps": 800}))
 def results_left_out_of_snapshots(patch):
-    """Takes snapshots without what it remembers of its clients' commands."""
+    """A server takes snapshots without what it remembers of its clients' commands."""
     pack = session_image.pack
 
     def sabotaged(image):
@@ -39,7 +39,7 @@ def results_left_out_of_snapshots(patch):
 
 @broken(Seeds(REPEATED, {"steps": 800}))
 def ended_session_taken_for_new(patch):
-    """Takes a command of a session that has ended for one of a new session."""
+    """A server takes a command of a session that has ended for one of a new session."""
     receive = Sessions._receive
 
     def sabotaged(sessions, index, envelope):
@@ -55,7 +55,7 @@ def ended_session_taken_for_new(patch):
 
 @broken(Seeds("State Machine Safety"))
 def sessions_end_by_local_time(patch):
-    """Ends sessions by how long this server has been up, not by the log's time."""
+    """A server ends sessions by how long this server has been up, not by the log's time."""
     apply = Sessions.apply
     ticks = {}
 

@@ -29,7 +29,7 @@ def failed_sync_retried(patch):
 
 @broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_failure_is_final"))
 def storage_error_swallowed(patch):
-    """Reports a write that failed as done."""
+    """The journal reports a write that failed as done."""
     persist = JournalFiles.persist
 
     def sabotaged(journal, batch):
@@ -43,13 +43,13 @@ def storage_error_swallowed(patch):
 
 @broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
 def nothing_synced(patch):
-    """Reports a write as durable when the system has it, not when the disk has."""
+    """The journal reports a write as durable when the system has it, not when the disk has."""
     patch.setattr(_FaultyFile, "sync", lambda _: None)
 
 
 @broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
 def directory_not_synced(patch):
-    """Syncs a new file, but not the directory that names it."""
+    """The journal syncs a new file, but not the directory that names it."""
     patch.setattr(FaultyDisk, "sync_directory", lambda *_: None)
 
 
@@ -66,7 +66,7 @@ def damage_taken_for_a_torn_write(patch):
 
 @broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
 def torn_write_refused(patch):
-    """Takes a write that a crash interrupted for damage, and refuses to start."""
+    """The journal takes a write that a crash interrupted for damage, and refuses to start."""
 
     def sabotaged(data, start, link):
         tail = judge_tail(data, start, link)
@@ -94,7 +94,7 @@ def segment_in_place(patch):
 
 @broken(Named(CRASHES + "test_a_restart_makes_durable_what_it_found"))
 def page_cache_trusted(patch):
-    """Continues a journal after a restart without writing its last record again."""
+    """The journal continues a journal after a restart without writing its last record again."""
 
     def sabotaged(cls, disk, path, last, /, **rest):
         offset = last.start + len(last.data)
@@ -105,7 +105,7 @@ def page_cache_trusted(patch):
 
 @broken(Named(CRASHES + "test_commands_leave_room_for_votes"))
 def reserve_used_by_commands(patch):
-    """Lets client commands use the space that is reserved for votes on a full disk."""
+    """The journal lets client commands use the space that is reserved for votes on a full disk."""
     append = SegmentWriter.append
     patch.setattr(
         SegmentWriter,
@@ -116,7 +116,7 @@ def reserve_used_by_commands(patch):
 
 @broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_directory_does_not_grow"))
 def received_snapshots_kept(patch):
-    """Deletes older snapshots only when the server takes one itself."""
+    """The journal deletes older snapshots only when the server takes one itself."""
     patch.setattr(JournalFiles, "delete_unneeded", lambda _: None)
 
 
@@ -126,13 +126,13 @@ def received_snapshots_kept(patch):
     )
 )
 def disk_waited_for(patch):
-    """Waits in the event loop until a write is durable, however long that takes."""
+    """The journal waits in the event loop until a write is durable, however long that takes."""
     patch.setattr(journal_storage, "SHORT_SECONDS", 1e6)
 
 
 @broken(Named("tests/quorum/storage/test_replay.py::test_any_history_is_found_again"))
 def truncation_forgotten(patch):
-    """Reads back entries that were replaced by a later write."""
+    """The journal reads back entries that were replaced by a later write."""
 
     def sabotaged(replay, entries):
         replay.runs.append(entries)
@@ -142,5 +142,5 @@ def truncation_forgotten(patch):
 
 @broken(Named(CRASHES + "test_every_flipped_bit_of_a_snapshot_is_noticed"))
 def snapshot_unchecked(patch):
-    """Hands out a snapshot without comparing its checksum."""
+    """The journal hands out a snapshot without comparing its checksum."""
     patch.setattr("zlib.crc32", lambda *_: 0)

@@ -1,4 +1,4 @@
-"""Who must notice a broken rule of the registry: its simulator, of one data centre or several."""
+"""The watcher for registry rules, which simulates one or several data centres."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ SEEDS_MAX = 20
 
 @frozen
 class Troubles:
-    """Runs of the registry's simulator, seed by seed, until one breaks such a promise."""
+    """Simulates seed after seed until one violates an invariant that depends on the rule."""
 
     promises: str
-    """A regular expression for the names of those promises."""
+    """A regular expression for the names of those invariants."""
     first: int = 0
-    """Rows that only a rare mix of troubles shows begin near one."""
+    """The first seed. Rows that need a rare mix of faults begin near a seed that has it."""
     datacenters: int = 1
 
     def watch(self, row: Row) -> Verdict:

@@ -64,7 +64,7 @@ class Group:
     snapshots: list[tuple[NodeId, SendSnapshot]] = field(factory=list)
     applied: dict[NodeId, list[bytes]] = field(factory=dict)
     log: list[tuple[NodeId, Effect]] = field(factory=list)
-    """Every effect, with who gave it."""
+    """Every effect, with the node that emitted it."""
     tag: int = 0
 
     def add(
@@ -86,7 +86,7 @@ class Group:
         return node
 
     def step(self, name: NodeId, *events: Event) -> list[Effect]:
-        """Step one node, and do what it orders, but for what the network does."""
+        """Step one node and perform its effects. Messages are only queued."""
         effects = self.nodes[name].step(events, now=self.now)
         follow_up: list[Event] = []
         for effect in effects:
@@ -147,7 +147,7 @@ class Group:
         self.now = end
 
     def elect(self, name: NodeId) -> None:
-        """Make this node the leader: let somebody be elected, who hands over."""
+        """Make this node the leader, by a transfer if another node wins the election."""
         while self.leader() is None:
             self.pass_time(self.config.election_timeout)
         leader = self.leader()
@@ -159,7 +159,7 @@ class Group:
         assert self.leader() == name
 
     def leader(self) -> NodeId | None:
-        """Who leads the newest term."""
+        """Return the leader of the newest term."""
         leading = [n for n in self.nodes.values() if n.statistics().role is Role.LEADER]
         newest = max(leading, key=lambda node: node.statistics().term, default=None)
         return newest.statistics().id if newest else None
@@ -192,7 +192,7 @@ class Group:
 
 @pytest.fixture
 def make_group() -> Callable[..., Group]:
-    """A group of voters by these names, with nobody elected yet."""
+    """A factory for groups of voters that have no leader yet."""
 
     def make(names: Iterable[NodeId] = "abc", config: Config | None = None) -> Group:
         group = Group(config or Config())

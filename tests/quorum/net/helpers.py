@@ -59,6 +59,6 @@ async def open_links(nursery, id, *, cluster="test", **kwargs):
 
 
 async def call(link):
-    """A stranger's connection to this link."""
+    """Open a raw connection to this link."""
     host, _, port = link.address.rpartition(":")
     return await trio.open_tcp_stream(host, int(port))

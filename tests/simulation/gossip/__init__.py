@@ -14,9 +14,8 @@ are simulated. Equal seeds give equal runs, byte for byte::
     world.run(60)
     print(world.hosts["ada"].core.members["bob"].health)    # Health.DEAD
 
-``python -m tests.simulation gossip --seeds 100`` looks for broken promises under troubles of all
-kinds;
-``python -m tests.simulation gossip --scenario lifeguard`` measures, and prints the figures beside
+``python -m tests.simulation gossip --seeds 100`` looks for violations under faults of all kinds;
+``python -m tests.simulation gossip --scenario lifeguard`` measures, and prints the figures next to
 those that were published.
 """
 

@@ -1,4 +1,4 @@
-"""``python -m tests.simulation gossip``: look for broken promises, or measure."""
+"""``python -m tests.simulation gossip`` checks invariants or runs a measurement."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ GARBAGE_MIN = 50_000
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the arguments say; the exit code is 1 if a promise was broken."""
+    """Run the command; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation gossip", description=__doc__)
     parser.add_argument("--scenario", choices=sorted(SCENARIOS), help="measure this instead")
     parser.add_argument("--seeds", type=int, help="how many runs; 20 if not given, or the usual")

@@ -1,16 +1,16 @@
-"""One seed's run: troubles first, then a calm in which everything must come right.
+"""The run of one seed: a phase with faults, then a quiet phase in which the cluster must recover.
 
-In the troubles the invariants must hold; little can be said about what the lists say. Then the
-network heals, what was held is released, and the promises about the end are called in:
+The safety invariants must hold during the faults. Then the network heals, paused members resume,
+and these liveness properties are checked:
 
-``Convergence``   the lists of the living become equal and true: whoever runs is alive in all of
-                  them, with its own incarnation, address and metadata, and nobody else is.
-``Rest``          then nobody is accused any more, and there is nothing left to pass on.
-``Delivery``      what a member says now is delivered by everybody.
-``Farewell``      a member that leaves now is reported by everybody as having left, by nobody as
+``Convergence``   all member lists become equal and correct: each running member is alive in all of
+                  them, with its own incarnation, address and metadata, and no other is.
+``Rest``          then no member is suspected, and there is nothing left to pass on.
+``Delivery``      every member delivers a user event that is sent now.
+``Farewell``      a member that leaves now is reported by all as having left, by none as
                   failed.
 ``Completeness``  a member that crashes now is reported as failed by everybody.
-``Forgetting``    after the tombstone time the dead and departed are gone from all lists for good.
+``Forgetting``    after the tombstone time dead and left members are gone from all lists for good.
 
 A core that raises is a violation too (``Exception``).
 """
@@ -37,17 +37,17 @@ from tests.simulation.gossip.trace import Trace
 from tests.simulation.gossip.world import World
 
 SETTLING_MAX = 400.0
-"""Periods within which lists must be equal once the troubles are over."""
+"""Periods within which lists must be equal once the faults are over."""
 
 AFTERMATH = 20.0
-"""Periods in which an accusation may still come from a probe that began in the troubles."""
+"""Periods in which an accusation may still come from a probe that began in the faults."""
 
 REST = 60.0
 """Periods for which the calm is watched once lists are equal."""
 
 
 WORD = "word"
-"""What members say to all; often the same, for two equal events are two events."""
+"""The content of user events. It often repeats, because equal events must not be merged."""
 
 RECORDED_MAX = 500
 """Datagrams from the past that are kept to arrive again."""
@@ -88,7 +88,7 @@ class Chaos:
         self.report = Report(seeds=1)
 
     def run(self) -> Report:
-        """Troubles, then calm; what was found."""
+        """Run both phases and return the report."""
         world, report = self.world, self.report
         try:
             self._troubles()
@@ -112,7 +112,7 @@ class Chaos:
     def _listen(self, _now: float, _host: Host, notification: Notification) -> None:
         self.notified[type(notification).__name__, notification.member.name] += 1
 
-    # --- troubles ---
+    # --- faults ---
 
     def _troubles(self) -> None:
         world, random = self.world, self.random
@@ -134,7 +134,7 @@ class Chaos:
         self.world.start(name, meta=meta, seeds=[seed for seed in self.seeds if seed != name])
 
     def _strike(self, kind: str) -> None:
-        """Let a trouble begin, and see to it that it ends."""
+        """Inject a fault and schedule its end."""
         world, random = self.world, self.random
         running = [host.name for host in world.up() if not host.left]
         if not running:
@@ -215,7 +215,7 @@ class Chaos:
         for host in world.hosts.values():
             host.lateness = (0.0, 0.0)
             world.release(host.name)
-        world.run(world.config.leave_timeout + self.period)  # whoever leaves has left
+        world.run(world.config.leave_timeout + self.period)  # let pending leaves finish
         gone = [] if self.random.random() < 0.5 else self.names[2:][-1:]
         for name in gone:
             if world.hosts[name].up:
@@ -244,7 +244,7 @@ class Chaos:
         return took / self.period
 
     def _difference(self) -> str:
-        """The first list that is not the truth; empty if all are."""
+        """Describe the first incorrect member list; return an empty string if there is none."""
         truth = {host.name: self._list(host)[host.name] for host in self.world.up()}
         for host in self.world.up():
             for name in self.names:
@@ -275,7 +275,7 @@ class Chaos:
         return Counter({key: n for key, n in self.notified.items() if key[0] in kinds})
 
     def _delivery(self) -> None:
-        """One member says something: all hear it, by an exchange at the latest."""
+        """Check that a user event reaches all members, by push-pull at the latest."""
         world, said = self.world, len(self.world.deliveries.times)
         world.say(self.names[0], WORD, b"")
         keys = list(world.deliveries.times)[said:]
@@ -288,7 +288,7 @@ class Chaos:
         )
 
     def _farewell(self) -> None:
-        """One member leaves: all say so, and nobody says that it failed."""
+        """Check that all members report a leaving member as left, and none as failed."""
         name = self.names[0]
         failed = self.notified["Failed", name]
         self.world.leave(name)
@@ -300,7 +300,7 @@ class Chaos:
             raise Violation("Farewell", lacking)
 
     def _completeness(self) -> None:
-        """One member crashes: everybody finds out in time."""
+        """Check that all members detect a crash in time."""
         name = self.names[1]
         self.world.crash(name)
         if self.world.up():
@@ -311,7 +311,7 @@ class Chaos:
             self.report.detecting.append(took)
 
     def _forgetting(self) -> None:
-        """Tombstones do not stay, and what they kept away stays away."""
+        """Check that tombstones are reaped, and that the reaped members do not return."""
         tombstone = self.world.config.tombstone_time
         if tombstone > TOMBSTONE * self.period:
             return
@@ -340,7 +340,7 @@ def brief(peer: Peer | None) -> str:
 
 
 def detection_max(config: Config, members: int) -> float:
-    """How many periods may pass in a calm until everybody knows of a crash.
+    """Return the bound, in periods, for all members to detect a crash without other faults.
 
     Round robin bounds the time until the first accusation by two traversals; then the suspicion
     runs its longest time; then the news spreads, in the worst case by an exchange.

@@ -1,6 +1,6 @@
-"""Who heard which user event, and when; and that nobody hears one twice.
+"""Records the deliveries of user events, and checks for duplicates.
 
-``Once``  no member delivers an event twice in one life, or one that nobody has said.
+``Once``: no member delivers an event twice between restarts, or one that was never sent.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ class Deliveries:
     _heard: dict[Name, set[EventKey]] = field(factory=dict)  # asked for membership, never iterated
 
     def started(self, name: Name) -> None:
-        """A member begins a life, having heard nothing."""
+        """Reset the deliveries of a member that starts."""
         self._heard[name] = set()
 
     def delivered(self, now: float, name: Name, told: UserEvent | Query) -> None:
-        """A member gives something to its user."""
+        """Record that a member delivered an event."""
         key = told.key
         if key in self._heard[name]:
             raise Violation("Once", f"{name} delivers {key} again")
@@ -36,5 +36,5 @@ class Deliveries:
         self.times.setdefault(key, []).append(now)
 
     def lacking(self, names: Iterable[Name], key: EventKey) -> Name | None:
-        """The first of these members that has not heard it."""
+        """Return the first of these members that has not delivered the event."""
         return next((name for name in names if key not in self._heard[name]), None)

@@ -1,4 +1,4 @@
-"""The mix of troubles that one seed makes: drawn, not fixed, so that seeds differ in kind.
+"""The mix of faults and settings, which each seed draws at random.
 
 A run in which everything fails a little all the time explores little. So every seed draws which
 kinds of fault it has at all, how often, and how hard ("swarm testing"). It draws the cluster's
@@ -33,7 +33,8 @@ TIMED = (
     "garbage",
     "replay",
 )
-"""What strikes, or is done by an operator, at moments; the rest are chances for each datagram."""
+"""Faults and operator actions that happen at random times. The others have a probability per
+datagram."""
 
 ISOLATION_MAX = 40.0
 """No member stays cut off, held or down for longer, in periods; tombstones live far longer."""
@@ -45,7 +46,7 @@ a member that was isolated to learn, at its slowest, of a death that it missed."
 
 @frozen(kw_only=True)
 class Faults:
-    """What may go wrong, and how often."""
+    """The kinds and rates of faults."""
 
     loss: float = 0.0
     duplicate: float = 0.0
@@ -76,7 +77,7 @@ class Faults:
         )
 
     def apply(self, network: Network, period: float) -> None:
-        """Give the network its chances."""
+        """Set the network's fault probabilities."""
         network.loss = self.loss
         network.duplicate = self.duplicate
         network.held_up = self.held_up

@@ -1,4 +1,4 @@
-"""One simulated process: a real core, and what keeps it from running well."""
+"""One simulated process: a real core, and its current faults."""
 
 from __future__ import annotations
 
@@ -39,19 +39,19 @@ class Host:
     core: Swim | None = None
     """``None``: not running."""
     life: int = 0
-    """Counts starts and ends, so that what was meant for an earlier life is recognised."""
+    """Counts starts and stops, so that events from before a restart can be dropped."""
     mode: Mode = Mode.RUNNING
     left: bool = False
-    """Whether this life was asked to leave."""
+    """True if the member was asked to leave since it started."""
     lateness: tuple[float, float] = (0.0, 0.0)
     """A starved process reads what comes this many seconds late: least and most."""
     wake: float = inf
     """When the next alarm that counts will ring."""
     spins: int = 0
     inbox: list[Event] = field(factory=list)
-    """What arrived while it did not read."""
+    """Events that arrived while the process was not reading."""
     outbox: list[tuple[Callable[..., None], tuple[Any, ...]]] = field(factory=list)
-    """What it would have sent while it was blocked."""
+    """Sends that wait while the process is blocked."""
     settled: dict[int, int] = field(factory=dict)
     """By tag: how many answered a ``join`` or ``leave`` of this life."""
     packets: int = 0
@@ -60,7 +60,7 @@ class Host:
     """Bytes sent in datagrams, in all lives."""
 
     def lag(self, random: Random) -> float:
-        """How late it reads what arrives now."""
+        """Return the delay with which the process reads a message that arrives now."""
         return random.uniform(*self.lateness) if self.lateness[1] else 0.0
 
     @property

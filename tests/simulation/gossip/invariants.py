@@ -1,6 +1,6 @@
-"""What must hold whatever happens, checked after every step of every member.
+"""Safety invariants, which are checked after every step of every member.
 
-The promises, by the names under which a violation is reported:
+A violation is reported under one of these names:
 
 ``Incarnation``   no list lets a member's incarnation fall, or knows a higher one than the member
                   itself has ever claimed: only a member raises its own number (SWIM §4.2).
@@ -8,25 +8,25 @@ The promises, by the names under which a violation is reported:
                   down here a second time; and brings a larger incarnation otherwise.
 ``Authenticity``  address and metadata of a record are some that the member gave itself, and a
                   living member's address is not taken over.
-``Liveness``      a member never holds itself for suspect or dead, and leaves only when asked to; an
-                  accusation that it has heard is answered by a larger incarnation.
-``Resurrection``  who was reaped comes back only with a larger incarnation or after a restart, or
+``Liveness``      a member never considers itself suspect or dead, and leaves only when asked to; an
+                  accusation that it receives is answered by a larger incarnation.
+``Resurrection``  a reaped member comes back only with a larger incarnation or after a restart, or
                   because it was there all the time, behind a partition.
 ``Refutation``    a member is reported as failed only after it was suspected for the shortest
                   suspicion time; so it has had the time to refute.
-``Walk``          what the user is told of one member is a walk on the diagram of
+``Walk``          the notifications about one member are a walk on the diagram of
                   :mod:`rumor.core.effects`, and ends where the list stands.
 ``Bounds``        lists, backlogs and datagrams stay within their limits.
 ``Storm``         the members send a bounded number of datagrams in a period.
 ``Deadline``      no member wants to be stepped for ever without time passing.
 
 Most changes are notified, and so each is checked by itself; those of an incarnation only are
-compared from step to step. A step may only change what its events speak of, what it notifies, and
-the member's own record; so a step costs as much as it does, not as much as the list is long. A
-look at the whole list, once in a period, sees to it that nothing else has changed.
+compared from step to step. A step may only change the records in its events and notifications, and
+the member's own record; so the check's cost does not depend on the list's length. Once per period
+an audit of the whole list verifies that nothing else has changed.
 
-What must come about *in the end* (convergence, detection, rest) needs a calm world and is asked for
-by :mod:`tests.simulation.gossip.chaos`.
+:mod:`tests.simulation.gossip.chaos` checks the liveness properties, such as convergence and
+detection, after the faults have ended.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ KEEPS_INCARNATION = {
     Health.DEAD: (Health.LEFT,),
     Health.LEFT: (),
 }
-"""Where a record may go from each health without a larger incarnation."""
+"""The transitions from each health that need no larger incarnation."""
 
 STEPS: dict[type[Notification], tuple[tuple[Health | None, ...], Health | None]] = {
     Joined: ((None, Health.DEAD, Health.LEFT), Health.ALIVE),
@@ -86,7 +86,7 @@ STEPS: dict[type[Notification], tuple[tuple[Health | None, ...], Health | None]]
 
 
 class Violation(AssertionError):
-    """A promise is broken; `promise` is its name in this module's or in chaos' list."""
+    """A violated property; `promise` is its name in the list of this module or of `chaos`."""
 
     def __init__(self, promise: str, detail: str) -> None:
         super().__init__(f"{promise}: {detail}")
@@ -105,7 +105,7 @@ class View:
     changed: dict[Name, Peer | None] = field(factory=dict)
     """``None``: forgotten."""
     reaped: dict[Name, tuple[Incarnation, int]] = field(factory=dict)
-    """What was forgotten: the incarnation, and how often the member had been started by then."""
+    """For each reaped member, its incarnation and its number of starts at that time."""
     suspected: dict[Name, float] = field(factory=dict)
     """When each member was reported as suspected, the last time."""
 
@@ -128,13 +128,13 @@ class Invariants:
     """The largest incarnation that each member has claimed, over all its lives."""
     starts: dict[Name, int] = field(factory=dict)
     said: set[tuple[Name, Address, bytes]] = field(factory=set)
-    """What members have said of themselves; asked for membership, never iterated."""
+    """The addresses and metadata that members have announced. The set is never iterated."""
     views: dict[Name, View] = field(factory=dict)
     expects_refutation: bool = True
-    """Whether the promise ``Refutation`` is kept; SWIM itself does not give it."""
+    """True if ``Refutation`` is checked; plain SWIM does not guarantee it."""
 
     def started(self, me: Peer) -> None:
-        """A member begins a life, knowing itself only."""
+        """Record the start of a member, which knows only itself."""
         self.starts[me.name] = self.starts.get(me.name, 0) + 1
         self.highest.setdefault(me.name, me.incarnation)
         self.described(me.name, me.address, me.meta)
@@ -149,7 +149,7 @@ class Invariants:
         self.said.add((name, address, meta))
 
     def ended(self, name: Name) -> None:
-        """A member's life is over."""
+        """Record that a member's process has ended."""
         self.views.pop(name, None)
 
     def stepped(
@@ -160,7 +160,7 @@ class Invariants:
         effects: Iterable[Effect],
         now: float,
     ) -> None:
-        """A member took these events, gave these orders, and holds this list now."""
+        """Check a member's list against the events and effects of a step."""
         view = self.views[host.name]
         walked: dict[Name, Health | None] = {}
         for effect in effects:
@@ -292,7 +292,7 @@ class Invariants:
 
 
 def _names(event: Event) -> Iterable[Name]:
-    """Whom an event speaks of."""
+    """Return the members that an event mentions."""
     match event:
         case Received(items=items):
             return [item.name for item in items]

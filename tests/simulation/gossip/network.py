@@ -16,7 +16,7 @@ from rumor.core.messages import Name
 
 @define
 class Network:
-    """Chances for each datagram, and the links that are cut."""
+    """Fault probabilities for datagrams, and the links that are cut."""
 
     random: Random
     latency: float = 0.001
@@ -68,12 +68,12 @@ class Network:
         return 2 * self._latency() + again
 
     def heal(self) -> None:
-        """Mend every cut; the chances stay."""
+        """Restore all links, but keep the fault probabilities."""
         self.cuts.clear()
         self.sides.clear()
 
     def calm(self) -> None:
-        """Mend every cut, and lose, hold up and repeat nothing any more."""
+        """Restore all links, and stop losing, delaying and duplicating datagrams."""
         self.heal()
         self.loss = self.duplicate = self.held_up = self.stream_loss = 0.0
 

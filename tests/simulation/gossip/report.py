@@ -1,4 +1,4 @@
-"""What a run or a sweep found, and what it did to find it: an empty run must not look good."""
+"""The violations and coverage counters of one or more runs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from attrs import asdict, define, field
 
 @define
 class Finding:
-    """A broken promise, and how to see it again."""
+    """A violation, and the command that reproduces it."""
 
     seed: int
     time: float
@@ -41,17 +41,17 @@ class Report:
     faults: Counter[str] = field(factory=Counter)
     happenings: Counter[str] = field(factory=Counter)
     settling: list[float] = field(factory=list)
-    """Periods from the end of the troubles to equal lists, one for each run."""
+    """Periods from the end of the faults to equal lists, one for each run."""
     detecting: list[float] = field(factory=list)
-    """Periods from a crash in the calm to everybody's knowledge, one for each run."""
+    """For each run, the periods until all members had detected a crash in the quiet phase."""
     violations: list[Finding] = field(factory=list)
     digests: dict[int, str] = field(factory=dict)
     """By seed: equal digests are equal runs."""
     timeline: list[str] = field(factory=list)
-    """Of a traced run: what happened, to read."""
+    """The readable trace, if the run was traced."""
 
     def add(self, other: Report) -> None:
-        """Take in another run."""
+        """Add the results of another run."""
         self.seeds += other.seeds
         self.steps += other.steps
         self.events += other.events
@@ -82,7 +82,7 @@ class Report:
         }
 
     def as_text(self, *, seconds: float) -> str:
-        """For people."""
+        """Format the report as text."""
 
         def line(title: str, counts: Counter[str]) -> str:
             inner = ", ".join(f"{name} {count}" for name, count in sorted(counts.items()) if count)

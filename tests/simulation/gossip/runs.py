@@ -1,8 +1,7 @@
 """The runs of a long measurement: shared by processes, and kept in a file.
 
-What is done is written down at once, a line of JSON for each run; so a measurement that was
-stopped goes on where it was, and one that takes hours can be made in pieces. A run is decided by
-its seed: it does not matter who made it, or when.
+Each result is appended immediately as a line of JSON, so an interrupted measurement can be resumed.
+A run depends only on its seed.
 """
 
 from __future__ import annotations
@@ -19,13 +18,13 @@ from tests.simulation.gossip.scenarios.result import Each
 
 @frozen
 class Kept:
-    """Does the runs that the file does not have yet, and gives what was found by all."""
+    """Performs the runs that the file lacks, and returns the results of all runs."""
 
     path: Path
     each: Each = map
 
     def __call__(self, measure: Callable[[Any], Any], runs: Iterable[Any]) -> list[Any]:
-        """Do as ``map`` does; what is found has to be numbers, texts, and lists of them."""
+        """Work like ``map``. The results must be numbers, strings, or lists of them."""
         names = {f"{measure.__module__} {run!r}": run for run in runs}
         lines = self.path.read_text().splitlines() if self.path.exists() else []
         found: dict[str, Any] = dict(map(json.loads, lines))

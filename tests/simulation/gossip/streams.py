@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @frozen
 class Call:
-    """A stream under way: who asked, in which life and under which ticket, and whom."""
+    """An open stream, with its caller, ticket and target."""
 
     host: Host
     life: int
@@ -63,7 +63,7 @@ class Streams:
             world.after(delay + target.lag(world.random), self._ask, call, target.life, data)
 
     def reply(self, host: Host, call: int, data: bytes) -> None:
-        """Send the reply, unless the stream stands no more."""
+        """Send the reply, unless the stream has broken."""
         world = self._world
         if self._stands(call):
             world.trace.sent(world.now, host.name, data)
@@ -93,7 +93,7 @@ class Streams:
             self._end(made.host, made.life, RequestFailed(made.ticket))
 
     def _stands(self, call: int) -> bool:
-        """Whether bytes still pass; a cut link shows to the asker only as its time runs out."""
+        """Return True if the stream works. The caller notices a cut link only by its timeout."""
         made = self._calls.get(call)
         if made is None:
             return False

@@ -1,4 +1,4 @@
-"""What happened: as a hash, by which two runs are the same run, and as a timeline to read."""
+"""Records a run, as a hash for comparing runs and optionally as a readable timeline."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Trace:
         self._hash.update(data)
 
     def note(self, now: float, name: Name, text: str) -> None:
-        """Note that something befell a member, or that it told its user something."""
+        """Record a fault of a member, or a notification to its user."""
         self._hash.update(f"{now!r}{name}{text}".encode())
         if self.keep:
             self.lines.append(f"{now:10.3f}  {name:<8} {text}")

@@ -81,7 +81,7 @@ def ignore(_now: float, _host: Host, _notification: Notification) -> None:
 
 
 class World:
-    """Members, a network, and the time they live in.
+    """Members, a network and virtual time.
 
     `listen` is called for each notification, with the time and the host.
     """

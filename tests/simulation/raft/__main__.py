@@ -19,7 +19,7 @@ from tests.simulation.raft.links import HOLD_MIN
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the seeds asked for; return 1 if any promise was broken."""
+    """Run the selected seeds; return 1 after a violation."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation raft",
         description="Run simulated Raft clusters under crashes, partitions, lost messages and slow "
@@ -68,7 +68,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def _links(options: argparse.Namespace) -> int:
-    """Play the partial partitions; return 1 if any was not as it must be."""
+    """Run the partial partitions; return 1 if any has an unexpected outcome."""
     table = link_table.table(
         options.links, one_way=options.one_way, hold=options.hold, seed=options.first
     )

@@ -81,7 +81,7 @@ class _Script:
         rig.wait(over, "the change")
 
     def _members(self, name: NodeId) -> tuple[NodeId, ...] | None:
-        """The voters that this server goes by; None while they change."""
+        """Return this server's current voters; None during a change."""
         core = self.rig.servers[name].core
         members = core.statistics().members if core is not None else None
         return members.voters if members is not None and not members.joint else None
@@ -101,7 +101,7 @@ class _Script:
         raise Violation("Liveness", f"not after {TRIES_MAX} tries")
 
     def settle(self) -> None:
-        """Everybody catches up, and has what was acknowledged, in that order."""
+        """Wait until all servers have caught up, then check the acknowledged writes."""
         rig = self.rig
 
         def caught_up() -> bool:
@@ -122,7 +122,7 @@ class _Script:
 
 
 def play(crash: Crash | None = None) -> Rig:
-    """Play the script; raise `Violation` if a promise is broken."""
+    """Run the script; raise `Violation` if an invariant is violated."""
     rig = Rig(crash)
     _Script(rig).play()
     return rig

@@ -3,8 +3,8 @@
 A moment is just before or after an effect of a server is done: a message sent, a write handed to
 the disk, the disk's sync, a run applied, a snapshot taken. The script is the same every time, so
 the moments of a server can be counted in a quiet run, and then be tried one by one: the server dies
-there, comes back on what its disk has, and the script must still come to its end, with every
-promise kept (`invariants`) and every acknowledged write in the machine.
+there, comes back on what its disk has, and the script must still come to its end, with no violation
+(`invariants`) and every acknowledged write in the machine.
 
 The rig is a driver with nothing left to chance: messages, syncs and machines take their turns in
 one queue, first come, first served, and time passes only when nothing else is left to do.
@@ -65,9 +65,9 @@ class Crash:
     server: NodeId
     moment: int
     written: bool = False
-    """Whether what was on its way to the disk reached it all the same."""
+    """True if the pending writes reach the disk before the crash."""
     again: int = 0
-    """Then again, so many moments after the restart."""
+    """The number of moments from the restart to a second crash."""
     down: float = 1.5
     """Seconds; by default long enough for the others to elect."""
 
@@ -77,14 +77,14 @@ class _PowerCut(Exception):
 
 
 class _Luck(Random):
-    """All or nothing."""
+    """A fake random source, so that either all pending writes survive a crash or none."""
 
     def __init__(self, *, all_: bool) -> None:
         super().__init__(0)
         self._all = all_
 
     def randint(self, a: int, b: int) -> int:
-        """The most or the least."""
+        """Return the upper or the lower bound."""
         return b if self._all else a
 
 
@@ -99,7 +99,7 @@ class Server:
     moments: int = 0
     """Counts the moments at which it could crash, over all its lives."""
     unwritten: set[int] = field(factory=set)
-    """Those at which something was on its way to the disk."""
+    """The moments at which a write was pending."""
     life: int = 0
     syncing: bool = False
 
@@ -147,7 +147,7 @@ class Rig:
         return self.outcomes[tag] or "lost"
 
     def leader(self) -> NodeId:
-        """Wait until somebody leads a majority, and say who."""
+        """Wait until a server leads a majority, and return its name."""
         self.wait(lambda: self._leading() is not None, "a leader")
         name = self._leading()
         assert name is not None
@@ -165,7 +165,7 @@ class Rig:
     def wait(
         self, done: Callable[[], bool], what: str, *, limit: float = PATIENCE, strict: bool = True
     ) -> None:
-        """Let things happen until this is so."""
+        """Run until the condition holds."""
         end = self.now + limit
         while not done():
             if self._tasks:
@@ -192,7 +192,7 @@ class Rig:
             self._do(server, self._step)
         return True
 
-    # Living and dying
+    # Starts and crashes
 
     def _start(self, server: Server) -> None:
         chance = Random(f"{server.name} {server.life}")

@@ -37,7 +37,7 @@ from tests.simulation.raft.local import Local, LogEntry, Outcome, Post, Servers,
 
 @frozen
 class Budget:
-    """How often each may happen in one history."""
+    """Limits on the number of events of each kind in one history."""
 
     timeouts: int = 2
     """For each server."""
@@ -49,30 +49,30 @@ class Budget:
     instant_disks: bool = False
     """Writes complete at once, which halves the events that a history needs."""
     reads: int = 0
-    """Linearizable reads, of whoever believes that it leads."""
+    """Linearizable reads, at any server that considers itself leader."""
     changes: int = 0
-    """Changes of members: the last server, which is no founder then, for the first."""
+    """Membership changes. The last server starts outside the cluster and replaces the first."""
     transfers: int = 0
     """Transfers of leadership, to the second server."""
     protected: bool = False
     """PreVote and CheckQuorum are on; a leader's timeout is the silence of its majority."""
     leases: bool = False
-    """So are leases, and the history begins when the first server leads and all follow it."""
+    """Leases are on as well, and the history begins with the first server as leader."""
 
 
 @frozen
 class History:
-    """What must be remembered although no server may: who led, and what was ever committed."""
+    """The global history for the invariants: each term's leader and all committed entries."""
 
     leaders: tuple[tuple[int, NodeId], ...] = ()
     committed: tuple[tuple[LogEntry, int], ...] = ()
     """Each entry with the term in which it was committed."""
     floors: tuple[tuple[int, int], ...] = ()
-    """What was committed when each read was asked for, by its tag."""
+    """The commit index at the start of each read, by tag."""
 
 
 _CALM = ("receives", "completes a write")
-"""What happens in a cluster without timeouts and requests."""
+"""The moves that are possible without timeouts and requests."""
 
 World: TypeAlias = tuple[tuple[Local, ...], tuple[int, ...], tuple[int, ...], int]
 """Servers, messages on their way, what is left of the budget, and the history."""
@@ -81,7 +81,7 @@ Path: TypeAlias = tuple[Any, ...]
 """How a state was reached: the last move, and the path before it."""
 
 Move: TypeAlias = tuple[str, int, int]
-"""What happens, to which server, and with which message; of a read, minus its tag."""
+"""The kind of event, its server and its message. A read has its negated tag instead."""
 
 
 @define
@@ -98,7 +98,7 @@ class Search:
     """There is no longer history within the budget."""
     violation: Violation | None = None
     history: list[str] = field(factory=list)
-    """The shortest history that breaks a promise."""
+    """The shortest history with a violation."""
     _names: tuple[NodeId, ...] = ()
     _servers: Servers = field(factory=lambda: Servers(()))
     _posts: list[Post] = field(factory=list)
@@ -308,7 +308,7 @@ class Search:
             self._posts.append(post)
         return number
 
-    # What must hold between servers
+    # Invariants across servers
 
     def _check(
         self, servers: tuple[Local, ...], before: Local, outcome: Outcome, number: int
@@ -370,7 +370,7 @@ def _without(mail: tuple[int, ...], post: int) -> tuple[int, ...]:
 
 
 def _check_acknowledged(servers: tuple[Local, ...], name: Local, term: int, match: int) -> None:
-    """What is acknowledged to a leader is what the leader has there."""
+    """Check that acknowledged entries match the leader's log."""
     for leader in servers:
         leads = leader.leads and leader.state.term == term
         if leads and name.durable[:match] != leader.log[:match]:
@@ -422,7 +422,7 @@ def _check_leases(servers: tuple[Local, ...], elected: Local) -> None:
 
 
 def _commit(history: History, servers: tuple[Local, ...], force: Local, server: Local) -> History:
-    """What a commit adds; `force` has the role and the members by which it was decided."""
+    """Add a commit to the history; `force` has the role and members that decided it."""
     commit, term = server.state.commit, server.state.term
     known = len(history.committed)
     for index in range(min(commit, known)):

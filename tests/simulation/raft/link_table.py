@@ -48,13 +48,13 @@ class Row:
 
     @property
     def barred(self) -> list[str]:
-        """Situations without progress although somebody has links to a majority."""
+        """Situations without progress although a server has links to a majority."""
         stuck = [str(each.situation) for each in self.outcomes if not each.live]
         return stuck if self.topology.connected else []
 
     @property
     def broken(self) -> list[str]:
-        """What should not have been."""
+        """The unexpected outcomes."""
         every = [*self.outcomes, *self.plain]
         return [
             f"{self.topology}, {each.situation}: {each.broken}" for each in every if each.broken
@@ -66,7 +66,7 @@ class Row:
         return 100.0 * total / (self.hold - SETTLE) / max(len(outcomes), 1)
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the results for JSON output."""
         return {
             "name": self.topology.name,
             "links": str(self.topology),

@@ -1,14 +1,14 @@
-"""Partial partitions, enumerated: who makes progress while only some of the links work.
+"""Enumerates partial partitions, and checks whether the cluster makes progress in each.
 
-Every topology of a few servers, and in each every situation up to symmetry, is played: servers in
-order, then only these links, for a while in which clients go on to write, then all links again.
-What is counted: how many leaders were elected, and whether writes were committed, after the first
-`SETTLE` election timeouts; and how soon one was after the links healed. The promises of
-`invariants` are checked after every step, as always.
+Every topology of a few servers, and in each every situation up to symmetry, is played: a healthy
+cluster, then only these links, for a while in which clients go on to write, then all links again.
+The run counts how many leaders were elected, and whether writes were committed, after the first
+`SETTLE` election timeouts; and how soon one was after the links healed. The invariants are checked
+after every step, as always.
 
 `topologies.Situation.electable` says what Raft can do and cannot; whatever differs from it is
-reported as broken, in both directions. Plain Raft, without PreVote and CheckQuorum, may be played
-beside it, for comparison: nothing is demanded of it but its promises.
+reported as broken, in both directions. Plain Raft, without PreVote and CheckQuorum, may be run for
+comparison; it must only be safe.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ HOLD = 40.0
 """Election timeouts for which the links stay as they are, unless told otherwise."""
 
 SETTLE = 10.0
-"""Of those, the first, in which an election may be fought out."""
+"""The first election timeouts of that time, in which elections are expected."""
 
 HOLD_MIN = SETTLE + 3
-"""Shorter is not long enough to see anything."""
+"""The shortest duration that gives meaningful results."""
 
 GAP = 2.0
 """Election timeouts between two commits at most, while a leader is in place."""
@@ -59,7 +59,7 @@ PLAIN = evolve(CONFIG, pre_vote=False, check_quorum=False)
 
 @frozen
 class Outcome:
-    """What a situation led to; times in election timeouts."""
+    """The outcome of a situation. Times are in election timeouts."""
 
     situation: Situation
     live: bool = False
@@ -73,7 +73,7 @@ class Outcome:
     recovery: float = 0.0
     """From when the links healed to the next commit."""
     broken: str = ""
-    """What should not have been; nothing: all was as it must be."""
+    """A description of the unexpected outcome; empty if there is none."""
 
 
 def play(
@@ -127,7 +127,7 @@ class _Scene:
     situation: Situation
     world: World
     names: list[NodeId] = field(factory=list)
-    """Who plays which server of the topology."""
+    """The server for each position in the topology."""
     written: int = 0
 
     def prepare(self) -> None:
@@ -153,7 +153,7 @@ class _Scene:
                 self.world.network.cut(self.names[one], self.names[other])
 
     def watch(self, duration: float) -> tuple[float, int, int]:
-        """How long writes waited at most, how many leaders were elected, and terms begun."""
+        """Return the longest outage, and the numbers of elections and of new terms."""
         begin, elections, term = self.world.now, self._elections(), self._term()
         self.pass_time(duration)
         return self.gap(begin), self._elections() - elections, self._term() - term
@@ -182,7 +182,7 @@ class _Scene:
             self.world.advance()
 
     def _write(self) -> None:
-        """Clients write to whoever believes to lead."""
+        """Write to each server that considers itself leader."""
         world = self.world
         for name, view in world.observer.views.items():
             if view.role is Role.LEADER:

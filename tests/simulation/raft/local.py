@@ -5,11 +5,11 @@ however many global states it occurs in. For that a state is kept as a value: it
 step (`fork`), freed of what cannot matter in the search (`_normalise`), and found again by its
 contents (`digest`).
 
-What cannot matter here: clocks and timers (a timeout is an event like any other, and may happen at
-any time), round numbers where nobody reads (they serve reads, and servers that come back, which
-none does here), and the absolute numbers of tickets. With PreVote and CheckQuorum one thing about
-time does matter: whether a server has heard a leader since its last timeout. And a timeout of a
-leader is that its majority has been silent for so long.
+The search ignores clocks and timers (a timeout is an event like any other, and may happen at any
+time), round numbers if there are no reads (they serve reads, and servers that come back, which none
+does here), and the absolute numbers of tickets. With PreVote and CheckQuorum one thing about time
+does matter: whether a server has had contact with a leader since its last timeout. And a timeout of
+a leader is that its majority has been silent for so long.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ from quorum.testing.simulation.invariants import Violation
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
 
 PLAIN = Config(pre_vote=False, check_quorum=False, entries_max=1, commit_delay=10**6)
-"""Plain Raft, which allows every history that PreVote and CheckQuorum allow, and more; an entry a
-message, so that logs can differ anywhere; and commits are told by heartbeats only, which the search
-sends whenever it likes."""
+"""Plain Raft, which allows every history that PreVote and CheckQuorum allow, and more; one entry
+per message, so that logs can differ anywhere; and commits are announced by heartbeats only,
+which the search sends whenever it likes."""
 
 PROTECTED = evolve(PLAIN, pre_vote=True, check_quorum=True)
 """The same with PreVote and CheckQuorum."""
@@ -68,10 +68,10 @@ Post: TypeAlias = tuple[NodeId, NodeId, Message]
 
 
 class Steady(Random):
-    """No chance at all: timeouts are drawn by the search."""
+    """A constant random source, because the search chooses the timeouts."""
 
     def random(self) -> float:
-        """The least."""
+        """Return the lower bound."""
         return 0.0
 
 
@@ -111,7 +111,7 @@ class Local:
 
 @frozen
 class Outcome:
-    """What an event makes of a server."""
+    """The result of one event at a server."""
 
     after: Local
     sends: tuple[Post, ...]
@@ -155,7 +155,7 @@ def digest(value: Any) -> Any:
 
 
 def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool) -> None:
-    """Put in one form what differs between histories and makes no difference to the future.
+    """Normalize the parts of the state that cannot affect future behaviour.
 
     Round numbers do make a difference with `rounds`.
     """
@@ -225,8 +225,8 @@ class Servers:
     def restart(self, name: NodeId, disk: SimulatedDisk, rounds: Rounds = Rounds()) -> Local:
         """A server that starts on what its disk holds; writes under way are lost.
 
-        That a write survives although nobody was told is not a case of its own: it is a write that
-        completed just before, and whatever was sent on account of it got lost.
+        A write that survives without being confirmed needs no separate case. It equals a write that
+        completed just before the crash, and whose messages were lost.
         """
         disk = fork(disk)
         disk.queue.clear()
@@ -251,7 +251,7 @@ class Servers:
         return self._step(before, disk, Persisted(order.ticket))
 
     def timeout(self, before: Local) -> Outcome:
-        """It has heard of no leader for long enough; or, a leader, of no majority."""
+        """The election timeout expires; for a leader, the CheckQuorum timeout."""
         alarm = "heartbeat_deadline" if before.leads else "election_deadline"
         rounds = evolve(before.rounds, old=before.rounds.received)
         return self._step(before, fork(before.disk), alarm=alarm, silence=True, rounds=rounds)
@@ -269,7 +269,7 @@ class Servers:
         return self._step(before, fork(before.disk), ReadRequested(tag))
 
     def transfer(self, before: Local, to: NodeId) -> Outcome:
-        """Somebody wants this server to lead."""
+        """An operator requests a leadership transfer."""
         return self._step(before, fork(before.disk), TransferRequested(0, to))
 
     def abort_transfer(self, before: Local) -> Outcome:
@@ -278,7 +278,7 @@ class Servers:
         return self._step(before, fork(before.disk), transfer_overdue=True, rounds=rounds)
 
     def change(self, before: Local, voters: tuple[NodeId, ...]) -> Outcome:
-        """Somebody wants these to be the voters."""
+        """An operator requests these voters."""
         event = MembersProposed(0, Members(voters=voters))
         return self._step(before, fork(before.disk), event)
 
@@ -390,7 +390,7 @@ def _check_said(name: NodeId, disk: SimulatedDisk, to: NodeId, message: Message)
 
 
 def _check_local(before: Local, after: Local) -> None:
-    """What one server's step must keep, whatever the others do."""
+    """Check the invariants that concern a single server's step."""
     name, was, now = before.name, before.state, after.state
     if now.term < was.term:
         raise Violation("Term durability", f"{name} went from term {was.term} to {now.term}")

@@ -60,7 +60,7 @@ def search(options: argparse.Namespace, budget: Budget, clock: Callable[[], floa
 
 
 def as_dict(work: Search, seconds: float) -> dict[str, Any]:
-    """The report as numbers."""
+    """Return the results for JSON output."""
     violations = []
     if work.violation is not None:
         found = work.violation
@@ -81,7 +81,7 @@ def as_dict(work: Search, seconds: float) -> dict[str, Any]:
 
 
 def as_text(work: Search, seconds: float) -> list[str]:
-    """The report in words."""
+    """Format the report as text."""
     reach = "every history within the budget" if work.complete else "every history"
     lines = [
         f"{work.nodes} servers, {work.budget}",

@@ -1,4 +1,4 @@
-"""Which links there can be between a few servers, and whom they let be elected.
+"""Enumerates network topologies of a few servers, and computes which servers can be elected.
 
 A topology says who can reach whom. Two of them are the same case if renaming servers makes one of
 the other, and so are two situations in one of them (who led when the links broke, who had the
@@ -8,10 +8,10 @@ each is enough to try.
 **What Raft can do.** A candidate needs answers from a majority, so only a server with links both
 ways to a majority, itself included, can be elected, and with CheckQuorum only such a server stays
 leader. Voters refuse a candidate whose log is older than theirs (§5.4.1), so among those linked to
-it a majority must have nothing newer than it has. If there is no such server, nobody can be elected
-until the links change, whatever the timeouts: a voter may not vote for a log that lacks what may
-have been committed, and no server hands its log to one that does not lead. `electable` decides
-it. That an electable server is elected, and then left in peace, is what PreVote, CheckQuorum and
+it a majority must have nothing newer than it has. If there is no such server, no leader can be
+elected until the links change, whatever the timeouts: a voter may not vote for a log that lacks
+what may have been committed, and no server hands its log to one that does not lead. `electable`
+decides it. That an electable server is elected, and stays leader, is what PreVote, CheckQuorum and
 stickiness are for.
 """
 
@@ -24,7 +24,7 @@ from typing import TypeAlias
 from attrs import field, frozen
 
 Arc: TypeAlias = tuple[int, int]
-"""What the first sends reaches the second. Servers are numbered from 0."""
+"""A directed link from the first server to the second. Servers are numbered from 0."""
 
 LETTERS = "abcde"
 
@@ -51,7 +51,7 @@ class Topology:
 
     @property
     def majority(self) -> int:
-        """How many servers decide."""
+        """The size of a majority."""
         return self.size // 2 + 1
 
     def circle(self, server: int) -> tuple[int, ...]:
@@ -81,12 +81,12 @@ class Topology:
 
 @frozen
 class Situation:
-    """How things were when the links broke."""
+    """The leader and the state of the logs when the links broke."""
 
     topology: Topology
     leader: int
     fresh: frozenset[int]
-    """Who has the newest committed entry: a majority with the leader in it, or everybody."""
+    """The servers with the newest committed entry: all, or a majority that includes the leader."""
 
     def __str__(self) -> str:
         lacking = "".join(
@@ -109,7 +109,7 @@ class Situation:
 
     @property
     def electable(self) -> tuple[int, ...]:
-        """Who can win an election, by its links and by the logs at the other end of them."""
+        """The servers that can win an election, given their links and their neighbours' logs."""
         return tuple(
             each
             for each in range(self.topology.size)
@@ -197,7 +197,7 @@ def named(size: int) -> Iterator[Topology]:
 
 
 def one_way_family(size: int) -> list[Topology]:
-    """One-way troubles that have been met, for sizes at which all are too many to try."""
+    """Known topologies with one-way links, for sizes that are too large to enumerate."""
     every = set(permutations(range(size), 2))
 
     def family() -> Iterator[tuple[str, set[Arc]]]:

@@ -1,4 +1,4 @@
-"""`python -m tests.simulation registry`: look for broken promises of the registry."""
+"""`python -m tests.simulation registry` checks the registry's invariants under faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.simulation.registry.wan.traffic import table
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the arguments say; the exit code is 1 if a promise was broken."""
+    """Run the command; the exit code is 1 after a violation."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.simulation registry", description=__doc__
     )

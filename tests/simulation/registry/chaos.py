@@ -55,7 +55,7 @@ RAFT = quorum.Config(
     command_bytes_max=1 << 20,
 )
 CALM_SECONDS = 45.0
-"""Longer than anything that the troubles leave behind takes: sessions, pauses, comparisons."""
+"""The length of the quiet phase, enough for sessions to expire and for anti-entropy to run."""
 PROGRESS_SECONDS = 15.0
 
 
@@ -67,7 +67,7 @@ class Report:
     violations: list[Violation] = field(factory=list)
     counts: Counter[str] = field(factory=Counter)
     seconds: float = 0.0
-    """Of virtual time."""
+    """The duration in virtual time."""
     digest: int = 0
     """Equal for equal runs."""
 
@@ -93,7 +93,7 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
 
 
 def run(seed: int, *, seconds: float = 60.0) -> Report:
-    """Play a seed; whatever promise is broken is in the report."""
+    """Run a seed, and return a report with any violation."""
     with deterministic(seed), quiet():
         observer = Invariants(lambda: world.now)
         world = World(Random(seed), config=config_of, watchers={Lan(): observer})
@@ -104,14 +104,14 @@ def run(seed: int, *, seconds: float = 60.0) -> Report:
 def report_of(
     seed: int, world: World, observers: Iterable[Invariants], play: Callable[[], None]
 ) -> Report:
-    """Play something in a world, end the world, and say what became of it."""
+    """Run a scenario in a world, shut the world down, and return the report."""
     report = Report(seed)
     try:
         play()
     except Exception as error:  # noqa: BLE001 - whatever it is, a promise is broken
         report.violations.append(violation_of(error))
     for site in world.sites.values():
-        with suppress(Exception):  # what is broken already is known
+        with suppress(Exception):  # the first violation is already recorded
             world.kill(site)
     report.counts += world.counts
     for observer in observers:
@@ -122,7 +122,7 @@ def report_of(
 
 
 def violation_of(error: BaseException) -> Violation:
-    """Return the promise that an exception says is broken."""
+    """Convert an exception to a violation."""
     if isinstance(error, Violation):
         return error
     if isinstance(error, BaseExceptionGroup):
@@ -133,7 +133,7 @@ def violation_of(error: BaseException) -> Violation:
 
 @contextmanager
 def quiet() -> Iterator[None]:
-    """Log nothing: in troubles everybody would have much to say."""
+    """Suppress logging, which would be very verbose under faults."""
     loggers = [logging.getLogger(name) for name in ("catalog", "quorum", "rumor")]
     levels = [logger.level for logger in loggers]
     for logger in loggers:
@@ -146,7 +146,7 @@ def quiet() -> Iterator[None]:
 
 
 async def write_probe(agent: Agent, done: dict[str, None]) -> None:
-    """Write something, and say so when it is there."""
+    """Write a key, and record its success."""
     with trio.move_on_after(PROGRESS_SECONDS):
         await agent.put(f"probe/{agent.name}", b"")
         done[agent.name] = None
@@ -154,7 +154,7 @@ async def write_probe(agent: Agent, done: dict[str, None]) -> None:
 
 @define
 class Trial:
-    """One data centre under troubles, and after them."""
+    """The run of one data centre, during and after faults."""
 
     world: World
     lan: Lan
@@ -162,7 +162,7 @@ class Trial:
     observer: Invariants
     workload: Workload
     troubles: Sequence[Callable[[], None]] = ()
-    """Those that this run has."""
+    """The kinds of faults in this run."""
 
     @classmethod
     def of(
@@ -175,7 +175,7 @@ class Trial:
         return cls(world, lan, sites, observer, workload)
 
     def play(self, seconds: float) -> None:
-        """Do all of it."""
+        """Run all phases."""
         world = self.world
         self.begin()
         world.run(5.0)
@@ -193,12 +193,12 @@ class Trial:
         self.check(written)
 
     def begin(self) -> None:
-        """Start everybody within a moment."""
+        """Start all agents at nearly the same time."""
         for site in self.sites.values():
             self.world.after(self.world.random.uniform(0.0, 2.0), self.world.start, site)
 
     def choose(self) -> None:
-        """Draw what may happen in this run."""
+        """Draw the kinds of faults for this run."""
         troubles: list[Callable[[], None]] = [
             self.cut, self.cut, self.lose, self.freeze, self.freeze, self.jump,
             self.crash, self.crash, self.leave, self.way.heal,
@@ -207,7 +207,7 @@ class Trial:
         self.troubles = random.sample(troubles, random.randint(2, len(troubles)))
 
     def disturb(self) -> None:
-        """Let something happen."""
+        """Inject one fault."""
         self.world.random.choice(self.troubles)()
         if self.world.random.random() < 0.3:
             self.way.heal()
@@ -217,7 +217,7 @@ class Trial:
         """The links between its machines."""
         return self.world.network.ways[self.lan.datacenter, self.lan.datacenter]
 
-    # Troubles.
+    # Faults.
 
     def anybody(self) -> Site:
         """Draw a machine; servers, and of these the leader, are drawn most."""
@@ -242,13 +242,13 @@ class Trial:
         self.world.network.cut(group, self.lan.machines, one_way=one_way)
 
     def lose(self) -> None:
-        """Let datagrams be lost, come twice, and take their time."""
+        """Make the network lose, duplicate and delay datagrams."""
         way, random = self.way, self.world.random
         way.loss, way.repeats = random.uniform(0, 0.2), random.uniform(0, 0.2)
         way.delay = random.choice((0.002, 0.01, 0.05))
 
     def freeze(self) -> None:
-        """Let a process stand still."""
+        """Pause a process for a while."""
         self.world.counts["pauses"] += 1
         self.world.freeze(self.anybody(), self.world.random.choice((0.5, 2.0, 8.0)))
 
@@ -274,7 +274,7 @@ class Trial:
             site.process.post(lambda: agent.nursery.start_soon(agent.leave))
             self.world.after(self.world.random.uniform(5.0, 20.0), self.world.start, site)
 
-    # Calm.
+    # The quiet phase.
 
     def heal(self) -> None:
         """End all faults and all changes by users."""
@@ -282,7 +282,7 @@ class Trial:
         self.way.heal()
 
     def wake(self) -> None:
-        """Have everybody there."""
+        """Resume or restart all agents."""
         for site in self.sites.values():
             self.world.thaw(site)
             self.world.start(site)
@@ -299,7 +299,7 @@ class Trial:
         return done
 
     def check(self, written: Collection[str]) -> None:
-        """Ask what only calm can answer; `written`: where those writes were answered."""
+        """Run the final checks; `written` has the agents at which the probe writes succeeded."""
         if len(written) < len(self.sites):
             raise Violation("Progress", f"writes were answered at {list(written)} only")
         agents = [site.agent for site in self.sites.values()]

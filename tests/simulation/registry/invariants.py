@@ -67,7 +67,7 @@ class Past:
     values: list[object] = field(factory=list)
 
     def note(self, index: int, now: float, value: object) -> None:
-        """It is this from now on."""
+        """Record a new value."""
         self.indexes.append(index)
         self.times.append(now)
         self.values.append(value)
@@ -116,12 +116,12 @@ class Invariants:
     _locks: dict[str, int] = field(factory=dict)
     _tokens: dict[tuple[str, int], str] = field(factory=dict)
 
-    # What servers apply.
+    # Applied entries.
 
     def applied(
         self, name: str, entries: Entries, answers: Sequence[Applied], registry: Registry
     ) -> None:
-        """Take in what a server applied."""
+        """Check the entries that a server has applied."""
         rows = zip(entries.stamps, entries.payloads, answers, strict=True)
         for index, (stamp, payload, answer) in enumerate(rows, entries.first):
             known = self._log.get(index)
@@ -151,7 +151,7 @@ class Invariants:
         self.jumps.append((self.now(), seconds))
 
     def compare(self, name: str, registry: Registry) -> None:
-        """Compare a whole replica with the truth."""
+        """Compare a whole replica with the reference registry."""
         if registry.to_bytes() != self.truth.to_bytes():
             raise Violation("Replica", f"{name} differs at {registry.applied}")
 
@@ -242,10 +242,10 @@ class Invariants:
                 raise Violation("Lock-delay", text)
             self.counts["locks acquired after a delay"] += 1
 
-    # What users do and see.
+    # Operations of users.
 
     def renewed(self, session: str, asked: float) -> None:
-        """A session was renewed, by a question asked then."""
+        """Record a session's renewal, with the time at which it was requested."""
         self._renewed[session] = max(self._renewed.get(session, 0.0), asked)
 
     def destroying(self, session: str) -> None:
@@ -300,14 +300,15 @@ class Invariants:
         if age == inf:
             return
         moment = at - age * (1 + DRIFT) - SLACK
-        # Whose clock jumped says that it had the question for longer; the way is taken for that.
+        # After a clock jump a server overstates how long it held the request, which hides the
+        # transit time.
         jumped = min(self._ahead(moment - HELD_SECONDS_MAX), WAY_SECONDS_MAX)
         least = past.seen_by(moment - jumped)
         if index < least:
             raise Violation("Age", f"{who} as of {index} says {age:.3f} s, and lacks {least}")
 
     def waited(self, since: float, after: int, index: int, seconds: float) -> None:
-        """A question that was to wait so long for an index above `after` was answered."""
+        """Check the result and duration of a blocking query for an index above `after`."""
         woken = any(at >= since for at in self.restorations) or self._ahead(since) > 0
         if index <= after and not woken and self.now() - since < seconds * (1 - DRIFT) - SLACK:
             raise Violation("Index", f"no news after {after}, in {self.now() - since:.3f} s")

@@ -125,7 +125,7 @@ class Process:
             context.__dict__.clear()
 
     def kill(self) -> None:
-        """End it; nothing that it does from now on may have an effect outside."""
+        """Kill the process; its later actions have no external effect."""
         self._mail.clear()
         self.post(self._scope.cancel)
         while self.running:
@@ -149,7 +149,7 @@ class Process:
 
 
 def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
-    """Do what would be done in a thread."""
+    """Call a function directly instead of in a thread."""
 
     async def do() -> Any:
         await trio.lowlevel.checkpoint()
@@ -159,7 +159,7 @@ def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any
 
 
 def _at_once(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
-    """Do for a thread what it asks of the loop; it must not wait."""
+    """Run a thread's call into the loop directly; it must not wait."""
     try:
         call(*arguments).send(None)
     except StopIteration as done:

@@ -48,7 +48,7 @@ class Machine(Protocol):
     """Unique in its data centre only."""
     process: Process | None
     receiver: Receiver | None
-    """Its part in consensus, while there is one."""
+    """Its Raft server, while that runs."""
     handlers: dict[Address, Answer]
     """The functions that answer requests, by address, while the process runs."""
     ports: dict[Address, Any]
@@ -81,13 +81,13 @@ def is_public(address: Address) -> bool:
 
 @define
 class Way:
-    """How things travel within a data centre, or from one to another."""
+    """The delay and loss within a data centre, or from one to another."""
 
     usual_delay: float = 0.002
-    """Seconds; a single journey takes its share of it."""
+    """The usual delay in seconds; each message draws a value around it."""
     shares: tuple[float, float] = (0.2, 2.0)
     straggler: float = 20.0
-    """By so much one journey in a hundred takes longer."""
+    """The extra delay of one message in a hundred."""
     usual_loss: float = 0.0
     delay: float = field(init=False)
     loss: float = field(init=False)
@@ -95,9 +95,9 @@ class Way:
     cuts: dict[tuple[str, str], None] = field(factory=dict)
     """Between which machines nothing passes."""
     packets: int = 0
-    """Sent by gossip, the lost ones included."""
+    """The number of gossip packets, including lost ones."""
     bytes: int = 0
-    """In them, with their headers."""
+    """The size of these packets, with headers."""
 
     def __attrs_post_init__(self) -> None:
         self.heal()
@@ -113,7 +113,7 @@ class Way:
         self.bytes += size + packets * headers
 
     def pause(self, random: Random) -> float:
-        """Draw how long something travels."""
+        """Draw the delay of one message."""
         slow = self.straggler if random.random() < 0.01 else 1
         return self.delay * random.uniform(*self.shares) * slow
 
@@ -135,7 +135,7 @@ class Network:
     _places: dict[tuple[str, Address], str] = field(factory=dict)
 
     def add(self, machine: Machine) -> None:
-        """Have a machine at its addresses, for good."""
+        """Register a machine at its addresses."""
         here, name = machine.datacenter, machine.name
         self.machines[machine.id] = machine
         self._places[here, address_of(name)] = self._places["", address_of(name, here)] = machine.id
@@ -166,11 +166,11 @@ class Network:
         return source == target or (source, target) not in self.way(source, target).cuts
 
     def pause(self, source: str, target: str) -> float:
-        """Draw how long something travels."""
+        """Draw the delay of one message."""
         return self.way(source, target).pause(self.random)
 
     def deliver(self, source: str, target: str, act: Callable[[], object]) -> None:
-        """Have something done at another machine, in the life that it lives now; never lost."""
+        """Run a function reliably at another machine, unless that restarts first."""
         process = self.machines[target].process
         self.after(self.pause(source, target), self._arrive, source, target, process, act)
 
@@ -213,7 +213,7 @@ class _Answer:
 
 
 class Line:
-    """One machine's way to have things done at others; it lives as long as a process."""
+    """The outgoing calls of one process."""
 
     def __init__(self, network: Network, source: str) -> None:
         self._network = network
@@ -364,4 +364,4 @@ class Link:
             raise ConnectionError(str(error)) from error
 
     def learn(self, peer: str, address: str) -> None:
-        """Addresses mean nothing here: names do."""
+        """Do nothing, because this network routes by name."""

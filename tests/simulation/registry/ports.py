@@ -14,7 +14,7 @@ from tests.simulation.registry.network import Machine, Network
 __all__ = ["Port"]
 
 UDP_BYTES = 28
-"""Of the headers of a datagram, IP's included."""
+"""The size of a datagram's UDP and IP headers."""
 TCP_BYTES = 40
 OPENING, CLOSING = 2, 2
 """Packets that each end of a stream sends without any data."""
@@ -33,7 +33,7 @@ class Port(Datagrams):
     async def opened(
         self, bind: Address, *, listener: trio.abc.Listener[trio.abc.Stream] | None = None
     ) -> Port:
-        """Be what opens ports; see `rumor.trio.ports.OpenPort`."""
+        """Open the port; see `rumor.trio.ports.OpenPort`."""
         assert bind == self.address
         assert listener is None
         await trio.lowlevel.checkpoint()
@@ -119,7 +119,7 @@ class Pipe(trio.abc.Stream):
         self._bell: trio.Event | None = None
 
     def open(self) -> None:
-        """Be ready, in the process that this end is in."""
+        """Initialize this end in its own process."""
         self._bell = trio.Event()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:

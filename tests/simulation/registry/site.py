@@ -217,7 +217,7 @@ class Site:
         return {} if pool is None else pool.gossip.members
 
     def forget(self) -> None:
-        """Be without an agent, once its process has ended."""
+        """Drop the agent after its process has ended."""
         self.agent = None
         self.handlers.clear()
 

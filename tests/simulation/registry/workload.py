@@ -38,7 +38,7 @@ KEYS = ("list/a", "list/b", "list/c")
 KEY_LIFE = 60
 """Appends to a list before the next list takes its place, so that histories stay short."""
 WAIT = 2.0
-"""Seconds for which a question waits for news."""
+"""The timeout of blocking queries, in seconds."""
 LOCKS = ("lock/a", "lock/b")
 TTL = 6.0
 LOCK_DELAY = 3.0
@@ -78,7 +78,7 @@ class Workload:
     _appends: int = 0
 
     def install(self, names: Iterable[str]) -> None:
-        """Have users at these agents."""
+        """Start users at these agents."""
         for site in (self.sites[name] for name in names):
             followers = (self.follower(service) for service in SERVICES)
             site.scripts += [self.write_and_read, self.follow_keys, *followers]
@@ -86,7 +86,7 @@ class Workload:
                 site.scripts += [self.provide, self.lock]
 
     def install_guests(self, site: Site, datacenter: str) -> None:
-        """Have users of this data centre at an agent of another."""
+        """Start users of this data centre at an agent of another."""
         followers = (self.follower(service) for service in SERVICES)
         for script in (self.write_and_read, self.follow_keys, self.lock, *followers):
             site.scripts.append(partial(_afar, script, datacenter))
@@ -124,7 +124,7 @@ class Workload:
                 self.observer.counts["registrations that waited"] += 1
 
     def follower(self, name: str) -> Callable[[User], Awaitable[None]]:
-        """Return who follows a service, and looks at each step."""
+        """Return a user that subscribes to a service and checks each update."""
 
         async def follow(agent: User) -> None:
             async with agent.subscribe(name) as one:

@@ -33,7 +33,7 @@ DRIFT_MAX = 0.01
 
 
 class World:
-    """Machines, a network, and the time they live in."""
+    """Machines, a network and virtual time."""
 
     def __init__(
         self,
@@ -101,12 +101,12 @@ class World:
             self._check(process)
 
     def freeze(self, site: Site, seconds: float) -> None:
-        """Let a process stand still for a while."""
+        """Pause a process for a while."""
         site.frozen_until = max(site.frozen_until, self.now + seconds)
         self.after(seconds, self._wake, site)
 
     def thaw(self, site: Site) -> None:
-        """Let a process that stands still go on."""
+        """Resume a paused process."""
         site.frozen_until = 0.0
         self._wake(site)
 

@@ -1,4 +1,4 @@
-"""Measurements on simulated clusters, each beside the figures that others have published."""
+"""Measurements on simulated clusters, compared with published figures."""
 
 from __future__ import annotations
 

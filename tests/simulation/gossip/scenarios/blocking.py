@@ -1,4 +1,4 @@
-"""A process whose messages are held up, made of tasks that each wait for themselves.
+"""Lifeguard's model of a slow member, whose tasks block on their messages.
 
 Lifeguard's experiments (arXiv 1707.00788, §V) hold up a member right before it sends a message and
 right after it received one; everything else in it goes on. Its agents are made of tasks, one for

@@ -1,8 +1,8 @@
 """Network coordinates on nets whose round trips are known: Serf's five, and its bounds.
 
-In each of 1,000 cycles everybody measures the way to somebody; then all pairs are compared with the
-truth. Serf's bounds are of one seed each; from seed to seed the errors differ by a factor of two
-and more, so the median over seeds that were fixed beforehand has to keep them.
+In each of 1,000 cycles each member measures its round trip to a random one; then all pairs are
+compared with the truth. Serf's bounds are of one seed each; from seed to seed the errors differ by
+a factor of two and more, so the median over seeds that were fixed beforehand has to keep them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def halves(i: int, j: int) -> float:
 
 
 def circle(i: int, j: int) -> float:
-    """A hundred milliseconds round a hub that nobody reaches in less than twice that."""
+    """A circle with a radius of 100 ms, around a hub that is 200 ms from every member."""
     if 0 in (i, j):
         return 0.200
     one, two = 2 * pi * i / 25, 2 * pi * j / 25
@@ -130,7 +130,7 @@ def drift(seed: int) -> float:
 
 
 def simulate(nodes: list[Vivaldi], truth: Truth, cycles: int, random: Random) -> None:
-    """In each cycle, everybody measures the way to somebody."""
+    """In each cycle, each member measures its round trip to a random one."""
     for _ in range(cycles):
         for i, node in enumerate(nodes):
             j = random.randrange(len(nodes))

@@ -1,8 +1,8 @@
-"""How long a user event takes to nearly everybody, on a network that loses datagrams.
+"""Measures how fast a user event spreads on a network that loses datagrams.
 
-Beside the model by which Serf's documentation estimates the same: an epidemic in rounds of 0.2 s in
-which everybody who knows tells three others. It leaves out transmit limits and exchanges, and says
-nothing of the last ones; we count the seconds until 99.99 % have been told for real.
+The reference is the model in Serf's documentation: an epidemic in rounds of 0.2 s with a fanout of
+three. It ignores transmit limits and push-pull. We measure the seconds until 99.99 % of the members
+have delivered the event.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FANOUT, ROUND = 3, 0.2
 
 
 def events(*, nodes: int | None = None, seeds: int = 2, first: int = 0, each: Each = map) -> Result:
-    """Let members say something, at three sizes or one; ten thousand members take some 6 GB."""
+    """Let members send events, at three sizes or one; ten thousand members take some 6 GB."""
     result = Result(
         "events",
         f"{EVENTS} events a run, {seeds} seeds; in brackets Serf's model of itself",
@@ -54,7 +54,7 @@ def events(*, nodes: int | None = None, seeds: int = 2, first: int = 0, each: Ea
 
 
 def measure(run: tuple[int, float, int]) -> list[tuple[float, float]]:
-    """For each event, the seconds until half of the members and until nearly all have heard it."""
+    """For each event, return the seconds until half and until nearly all members have it."""
     size, loss, seed = run
     random = Random(f"{seed} {size} {loss}")
     world = World(random)

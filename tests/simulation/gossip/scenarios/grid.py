@@ -33,8 +33,8 @@ PUBLISHED: dict[tuple[int, int, float], tuple[float, float | None]] = {
 """kinship: false deaths in a run, and the median of detection in seconds, if it is published."""
 
 Found: TypeAlias = tuple[int, int, list[float]]
-"""Of a run: the members that anybody reported as failed, though they ran; new accusations of the
-living; and by each member that noticed the crash, the seconds from the crash to its report."""
+"""The result of a run: running members that were reported as failed, false suspicions, and each
+member's detection time for the crash in seconds."""
 
 
 def grid(*, nodes: int | None = None, seeds: int = 20, first: int = 0, each: Each = map) -> Result:
@@ -53,7 +53,7 @@ def grid(*, nodes: int | None = None, seeds: int = 20, first: int = 0, each: Eac
 
 
 def _add_row(result: Result, cell: tuple[int, int, float], found: list[Found]) -> None:
-    """Add what the runs of a cell found, with its gates if somebody has published the like."""
+    """Add the results of a cell, with bounds if published figures exist."""
     size, starved, loss = cell
     detected = [seconds for _, _, times in found for seconds in times]
     deaths, p50 = mean(dead for dead, _, _ in found), quantile(detected, 0.5)

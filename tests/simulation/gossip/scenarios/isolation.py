@@ -25,7 +25,7 @@ from tests.simulation.gossip.world import World
 
 @frozen
 class Absence:
-    """What happens to some members."""
+    """An isolation or suspension of some members."""
 
     members: int
     mode: Mode = Mode.RUNNING

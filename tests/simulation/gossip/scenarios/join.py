@@ -1,8 +1,8 @@
-"""How long until everybody knows a newcomer, on a network that loses datagrams.
+"""Measures how fast a join spreads on a network that loses datagrams.
 
-Gossip may miss somebody; then a push-pull exchange has to repair it. Libraries that exchange
-rarely make such a member wait: memberlist 0.7.0 needed 54 and 101 s in two of 30 joins of 100
-members at 1 % loss, kinship at most 1 s in 28 of 30 (kinship's own measurements).
+Gossip may miss a member; then a push-pull exchange has to repair it. Libraries that exchange rarely
+make such a member wait: memberlist 0.7.0 needed 54 and 101 s in two of 30 joins of 100 members at 1
+% loss, kinship at most 1 s in 28 of 30 (kinship's own measurements).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def join(*, nodes: int = 100, seeds: int = 10, first: int = 0, each: Each = map)
 
 
 def measure(run: tuple[int, float, int]) -> list[float]:
-    """For each newcomer, the seconds until everybody holds it alive."""
+    """For each new member, return the seconds until all members list it as alive."""
     nodes, loss, seed = run
     world = World(Random(seed))
     names = [f"m{number:04d}" for number in range(nodes)]

@@ -1,14 +1,14 @@
-"""Slow members, and whom they accuse: Lifeguard's Interval experiment (arXiv 1707.00788, §V).
+"""False positives with slow members: Lifeguard's Interval experiment (arXiv 1707.00788, §V).
 
 C of 128 members are blocked for D seconds, run for I seconds, and so on for two minutes, all in
-step; :mod:`tests.simulation.gossip.scenarios.blocking` says what a block is. Nobody fails; so each
-report of the failure of a member that was never blocked is a false positive (FP), wherever it is
-raised; raised at a member that was never blocked itself it counts as FP- as well.
+step; :mod:`tests.simulation.gossip.scenarios.blocking` says what a block is. No member fails; so
+each report of the failure of a member that was never blocked is a false positive (FP), wherever it
+is raised; raised at a member that was never blocked itself it counts as FP- as well.
 
 Five arms: SWIM, each of Lifeguard's three parts alone, and all together. They follow the rules of
-the paper's agents where ours do more: news wait for the next round of gossip, nobody is asked over
-a stream, members carry as much metadata, and exchanges are as rare. Each draw of C, D and I is run
-in every arm with the same blocked members, so that arms are compared on equal terms.
+the paper's agents where ours do more: updates wait for the next round of gossip, there are no TCP
+probes, members carry as much metadata, and exchanges are as rare. Each draw of C, D and I is run in
+every arm with the same blocked members, so that arms are compared on equal terms.
 
 What we add to the papers (:mod:`rumor.core.isolation`) is switched off.
 
@@ -54,7 +54,7 @@ ARMS = {
     "Lifeguard": LIFEGUARD,
 }
 META = bytes(200)
-"""About what an agent of the paper's says of itself: role, versions, ids."""
+"""Metadata of about the size that the paper's agents have: role, versions, IDs."""
 
 PUBLISHED = {
     "SWIM": (100.0, 100.0, 100.0),
@@ -223,5 +223,5 @@ def _gates(arms: dict[str, Tally]) -> list[Gate]:
 
 
 def percent(part: float, whole: float) -> float:
-    """How many hundredths; 0 of nothing."""
+    """Return a percentage; 0 if the whole is 0."""
     return 100.0 * part / whole if whole else 0.0

@@ -1,7 +1,7 @@
 """A cluster that was split in two for long becomes one again.
 
-Longer than suspicion: each side has buried the other. Longer than the tombstone time: each side
-has forgotten the other, and only the seeds are left to find it again.
+Longer than suspicion: each side has declared the other dead. Longer than the tombstone time: each
+side has forgotten the other, and only the seeds are left to find it again.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ def measure(run: tuple[str, int, int]) -> tuple[float, float]:
     world.network.heal()
     took = world.run_until(lambda: is_whole(world), within=WITHIN)
     took = WITHIN if took == inf else took
-    world.run(20)  # what the heal set going is told to the end
+    world.run(20)  # let the remaining gossip finish
     rest = 2.0 * (took + 20)
     return took, (world.counts["datagrams"] - before) / size - rest
 
 
 def is_whole(world: World) -> bool:
-    """Whether everybody who runs is held alive by everybody who runs."""
+    """Return True if all running members list each other as alive."""
     up = world.up()
     for host in up:
         assert host.core is not None

@@ -1,4 +1,4 @@
-"""What a scenario measured: rows for people, gates for machines."""
+"""The results of a scenario: a table, and bounds that decide whether it passed."""
 
 from __future__ import annotations
 
@@ -40,28 +40,28 @@ class Gate:
 
     @property
     def ok(self) -> bool:
-        """Whether it does."""
+        """True if the figure is within its bounds."""
         return self.low <= self.value <= self.high
 
 
 @define
 class Result:
-    """A table, its gates, and the promises that were broken on the way."""
+    """A table, its bounds, and the violations that occurred."""
 
     scenario: str
     about: str
-    """What was run, and where the published figures come from."""
+    """A description of the scenario and the source of the published figures."""
     rows: list[dict[str, Any]] = field(factory=list)
     gates: list[Gate] = field(factory=list)
     violations: list[str] = field(factory=list)
 
     @property
     def ok(self) -> bool:
-        """Whether all gates hold and no promise was broken."""
+        """True if all bounds hold and there was no violation."""
         return not self.violations and all(gate.ok for gate in self.gates)
 
     def as_dict(self) -> dict[str, Any]:
-        """For JSON."""
+        """Return the results for JSON output."""
         return {
             "scenario": self.scenario,
             "rows": self.rows,
@@ -73,7 +73,7 @@ class Result:
         }
 
     def as_text(self) -> str:
-        """For people."""
+        """Format the report as text."""
         lines = [f"{self.scenario}: {self.about}", *_table(self.rows)]
         for gate in self.gates:
             verdict = "ok  " if gate.ok else "FAIL"

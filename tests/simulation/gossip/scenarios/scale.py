@@ -1,8 +1,8 @@
-"""What a simulated member costs, among few and among many: CPU time, by the caller's clock.
+"""Measures the CPU time per simulated member in small and large clusters.
 
 The only scenario whose figures are not decided by the seed. Members are at rest: each probes once
 in a period, answers, and compares its list with another's now and then. The first seconds, in which
-everybody shuffles and digests a long list for the first time, are given beside the rest.
+everybody shuffles and digests a long list for the first time, are reported separately.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def scale(*, clock: Callable[[], float], nodes: int | None = None, first: int = 
                 "CPU us/datagram": 1e6 * spent / (world.counts["datagrams"] - datagrams),
             }
         )
-        if size == SIZES[-1]:  # a thousand have to; of ten thousand it is the cost that counts
+        if size == SIZES[-1]:  # only this size must run faster than real time
             result.gates.append(Gate(f"{size} members, times real time", REST / spent, 1.0, 1e9))
     result.gates.append(
         Gate("a member's cost, largest to smallest", costs[-1] / costs[0], 0.0, FLAT)

@@ -2,7 +2,7 @@
 
 The paper's two claims: the messages that a member sends in a protocol period do not grow with the
 group, and neither does the time until the first member suspects one that has crashed: e/(e-1), or
-1.58, periods on average until somebody picks it, if all pick at random. Our members are not in
+1.58, periods on average until some member picks it, if all pick at random. Our members are not in
 step, so a crash is noticed when the period ends of the first member that pinged it.
 """
 

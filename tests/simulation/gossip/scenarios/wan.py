@@ -2,7 +2,7 @@
 
 Each link between data centres takes 150 ms there and back, and loses one datagram in fifty. Besides
 one may carry nothing in one direction, or nothing at all, while both ends still reach the third
-data centre. All that is no reason to call anybody failed: who can be reached by a detour is there.
+data centre. No member may be reported as failed, because indirect probes still reach it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ CUTS: dict[str, tuple[tuple[str, str], ...]] = {
 
 
 def wan(*, nodes: int = 9, seeds: int = 3, first: int = 0) -> Result:
-    """Let some hours pass under each trouble, and count who is called failed."""
+    """Simulate some hours with each fault, and count the failure reports."""
     about = f"{nodes} servers in 3 data centres, {HOURS:g} h, {seeds} seeds, WAN settings"
     result = Result("wan", f"{about}, {2 * LATENCY:g} s and {LOSS:.0%} loss on all links")
     for trouble, cuts in CUTS.items():
@@ -41,7 +41,7 @@ def wan(*, nodes: int = 9, seeds: int = 3, first: int = 0) -> Result:
 
 
 def measure(nodes: int, cuts: tuple[tuple[str, str], ...], seed: int) -> tuple[int, int]:
-    """Count suspicions and failures that any member was told of."""
+    """Count the suspicions and failures that any member reported."""
     told: list[Notification] = []
 
     def listen(_now: float, _host: Host, notification: Notification) -> None:

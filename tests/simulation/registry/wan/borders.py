@@ -37,7 +37,7 @@ from tests.simulation.registry.world import World
 __all__ = ["REUNION_SECONDS", "Borders", "Fate"]
 
 SETTLED_SECONDS = 15.0
-"""Until a data centre whose troubles have ended has a leader whom all know."""
+"""The time after its last fault in which a data centre must elect a leader."""
 REUNION_SECONDS = 60.0
 """Until all servers know each other once the links are whole: each tries to reach one that failed
 every 30 s."""
@@ -57,27 +57,26 @@ class Fate(Enum):
 
 @define
 class Borders:
-    """Watches the borders between data centres."""
+    """Checks the invariants between data centres."""
 
     world: World
     observers: Mapping[str, Invariants]
     """The observer of each data centre."""
     well: dict[str, float] = field(factory=dict)
-    """Since when each data centre's own machines are well, in the world's time; `inf`: they are
-    not."""
+    """The time since which each data centre has had no local faults; `inf` during faults."""
     changed: float = 0.0
     """When the links between data centres last changed."""
     whole: bool = True
     """True while all links work."""
     fates: dict[str, Fate] = field(factory=dict)
-    """Of the writes that carry a mark, by that mark."""
+    """The outcome of each marked write, by its mark."""
     counts: Counter[str] = field(factory=Counter)
     _apart: dict[tuple[str, str], float] = field(factory=dict)
     """When two servers could last not exchange messages, if that is over."""
     _deaths: dict[tuple[str, str], float] = field(factory=dict)
     """The time of the last failure that each server reported of each other one."""
 
-    # What may be expected.
+    # Expectations.
 
     def is_well(self, site: Site) -> bool:
         """Return whether the agent's own data centre must answer."""
@@ -89,7 +88,7 @@ class Borders:
         return self.whole and self.world.now - since > REUNION_SECONDS
 
     def changed_at(self, site: Site, promise: str) -> float:
-        """When something last changed on which a promise to an agent stands."""
+        """Return the time of the last change that affects the guarantees for an agent."""
         if promise == "Autonomy":
             return max(self.well[site.datacenter], site.started)
         return max(*self.well.values(), self.changed, site.started)
@@ -97,7 +96,7 @@ class Borders:
     # Gossip.
 
     def failed(self, observer: Site, name: str) -> None:
-        """A server holds another one to have failed."""
+        """Check a server's report that another one has failed."""
         target, now = self.world.sites[name], self.world.now
         last = self._deaths.get((observer.id, name), -1.0)
         self._deaths[observer.id, name] = now
@@ -131,7 +130,7 @@ class Borders:
         return network.reaches(one.id, other.id) and network.reaches(other.id, one.id)
 
     def strangers(self) -> dict[str, list[str]]:
-        """Return who does not know everybody, and whom they do know."""
+        """Return the servers with incomplete member lists, and those lists."""
         servers = [site for site in self.world.sites.values() if site.joined]
         known = {
             site.id: [name for name, one in site.peers.items() if one.health is Health.ALIVE]
@@ -139,10 +138,10 @@ class Borders:
         }
         return {name: others for name, others in known.items() if len(others) < len(servers)}
 
-    # Whose is what.
+    # Isolation.
 
     def look(self) -> None:
-        """See that everybody knows only whom it should."""
+        """Check that no gossip pool has members of another pool."""
         for site in self.world.sites.values():
             if site.agent is not None:
                 self._look_at(site)
@@ -166,7 +165,7 @@ class Borders:
     # Prepared queries.
 
     def found(self, site: Site, result: QueryResult, since: float, *, must: bool) -> None:
-        """An agent asked for a service, then, in any data centre; `must`: all of them answer."""
+        """Check the result of a failover query; with `must` all data centres were reachable."""
         there = result.datacenter
         if any(one.node.datacenter != there for one in result.instances):
             raise Violation("Crosstalk", f"{site.id} found in {there}: {result.instances}")
@@ -182,7 +181,7 @@ class Borders:
     # Writes.
 
     def check_marks(self) -> None:
-        """See what became of the writes that carry a mark."""
+        """Check that each marked write was applied as its outcome says."""
         found: Counter[str] = Counter()
         for datacenter, observer in self.observers.items():
             for payload in observer.payloads():

@@ -46,7 +46,7 @@ PHASES = 10.0, 30.0, 100.0
 
 
 def run(seed: int, *, datacenters: int = 2, seconds: float = 120.0) -> chaos.Report:
-    """Play a seed; whatever promise is broken is in the report."""
+    """Run a seed, and return a report with any violation."""
     with deterministic(seed), chaos.quiet():
         federation = Federation.of(Random(seed), datacenters)
         borders = federation.borders
@@ -84,7 +84,7 @@ def joined(config: AgentConfig, datacenters: int) -> AgentConfig:
 
 
 def connect(world: World, datacenters: Sequence[str]) -> None:
-    """Lay the links between them."""
+    """Create the links between the data centres."""
     for one, other in combinations(datacenters, 2):
         delay = world.random.uniform(*DELAYS)
         for way in ((one, other), (other, one)):
@@ -124,7 +124,7 @@ class Federation:
         return cls(world, trials, borders, travellers)
 
     def play(self, seconds: float) -> None:
-        """Do all of it."""
+        """Run all phases."""
         world = self.world
         for trial in self.trials.values():
             trial.begin()
@@ -138,7 +138,7 @@ class Federation:
         self.check()
 
     def phase(self, seconds: float) -> None:
-        """Have some weather, and troubles in some data centres."""
+        """Run one phase with WAN faults, and local faults in some data centres."""
         world, random = self.world, self.world.random
         self.change_weather()
         if random.random() < 0.3:
@@ -158,16 +158,16 @@ class Federation:
                 trial.disturb()
 
     def rest(self, trial: chaos.Trial) -> None:
-        """End a data centre's own troubles."""
+        """End a data centre's own faults."""
         if self.borders.well[trial.lan.datacenter] == inf:
             trial.way.heal()
             trial.wake()
             self.borders.well[trial.lan.datacenter] = self.world.now
 
-    # Weather.
+    # WAN faults.
 
     def change_weather(self) -> None:
-        """Have other links from now on."""
+        """Draw new WAN faults."""
         self.clear()
         weathers: list[Callable[[], None]] = [
             self.clear, self.slow_down, self.sever, self.part, self.mute, self.thin_out,
@@ -202,7 +202,7 @@ class Federation:
         self.world.network.cut(self.machines(one), self.machines(other))
 
     def mute(self) -> None:
-        """Lose what one says to another, or to all."""
+        """Drop the messages from one data centre to another, or to all others."""
         one, other = self.world.random.sample(list(self.trials), 2)
         others = self.world.random.choice((self.machines(other), tuple(self.world.sites)))
         self.world.network.cut(self.machines(one), others, one_way=True)
@@ -230,7 +230,7 @@ class Federation:
         if site.process is not None and site.agent is not None:
             site.process.post(partial(site.agent.nursery.start_soon, join_wrongly, site, other))
 
-    # Calm.
+    # The quiet phase.
 
     def calm_down(self) -> None:
         """Heal everything, and see all of them meet again."""
@@ -251,7 +251,7 @@ class Federation:
         world.run(max(0.0, chaos.CALM_SECONDS - (world.now - since)))
 
     def check(self) -> None:
-        """Ask what only calm can answer."""
+        """Run the checks that need a quiet network."""
         self.borders.look()
         self.borders.check_marks()
         done = [trial.begin_writes() for trial in self.trials.values()]
@@ -261,7 +261,7 @@ class Federation:
 
 
 async def join_wrongly(site: Site, other: str) -> None:
-    """Take one kind of address for the other."""
+    """Confuse LAN and WAN addresses when joining."""
     agent = site.agent
     assert isinstance(agent, Agent)
     with suppress(CatalogError):

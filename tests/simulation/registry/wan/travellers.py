@@ -23,7 +23,7 @@ from tests.simulation.registry.workload import SERVICES
 __all__ = ["Travellers"]
 
 SOON_SECONDS = 1.0
-"""A hundred times what an answer takes at home, as long as there is a leader."""
+"""The timeout of a local request: a hundred times its usual duration."""
 AFAR_SECONDS = 3.0
 """The same for another data centre, with a round trip of up to half a second."""
 
@@ -38,7 +38,7 @@ class Travellers:
     _numbers: count[int] = field(factory=lambda: count(1))
 
     def install(self) -> None:
-        """Have them at all agents."""
+        """Start users at all agents."""
         for site in self.borders.world.sites.values():
             site.scripts += [self.ask_at_home, self.tell, self.listen]
             if site.joined:
@@ -46,10 +46,10 @@ class Travellers:
             else:
                 site.scripts += [self.ask_afar, self.write_afar, self.find_anywhere]
 
-    # What must be answered.
+    # Availability.
 
     async def ask_at_home(self, agent: Agent) -> None:
-        """Expect an answer soon, whenever this data centre is well."""
+        """Expect a prompt local answer whenever this data centre has no faults."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
             if self.borders.is_well(agent.site) and not self.stopped:
@@ -57,7 +57,7 @@ class Travellers:
                 await self._expect("Autonomy", agent.site, SOON_SECONDS, ask, agent)
 
     async def ask_afar(self, agent: Agent) -> None:
-        """Expect an answer of all other data centres, when the links are well, too."""
+        """Expect answers from all other data centres whenever the links work too."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
             there = self.elsewhere(agent)
@@ -99,7 +99,7 @@ class Travellers:
     # Writes that carry a mark.
 
     async def write_afar(self, agent: Agent) -> None:
-        """Write in another data centre, once, whatever the weather."""
+        """Write once to another data centre, regardless of faults."""
         while True:
             await trio.sleep(agent.random.uniform(0.2, 2.0))
             if self.stopped:
@@ -158,14 +158,14 @@ class Travellers:
                 self.borders.counts["events not told"] += 1
 
     async def listen(self, agent: Agent) -> None:
-        """Look at the events that came."""
+        """Check the received events."""
         while True:
             await trio.sleep(agent.random.uniform(5.0, 20.0))
             for event in await agent.events():
                 self.borders.heard(agent.site, event.payload)
 
     async def follow_pool(self, agent: Agent) -> None:
-        """Hear whom gossip between data centres holds to have failed."""
+        """Check the failure reports of the WAN pool."""
         assert agent.pool is not None
         async with agent.pool.gossip.subscribe() as events:
             async for event in events:
