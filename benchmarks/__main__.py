@@ -6,6 +6,7 @@ import importlib
 import sys
 
 BENCHMARKS = {
+    "compare": "writes and reads beside hashicorp/raft; the default",
     "throughput": "durable operations per second by callers and size, beside peers",
     "latency": "what one caller waits, beside a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
@@ -25,12 +26,12 @@ BENCHMARKS = {
 
 def main() -> int:
     """Hand over to the benchmark that was named."""
-    name = sys.argv[1] if len(sys.argv) > 1 else ""
+    name = sys.argv[1] if len(sys.argv) > 1 else "compare"
     if name not in BENCHMARKS:
-        print("python -m benchmarks NAME [--quick] [--json] [--help]\n")
+        print("python -m benchmarks [NAME] [--quick] [--json] [--help]\n")
         for each, what in BENCHMARKS.items():
             print(f"  {each:<12}{what}")
-        return 0 if name in {"", "-h", "--help"} else 2
+        return 0 if name in {"-h", "--help"} else 2
     sys.argv[0] = f"python -m benchmarks {name}"
     importlib.import_module(f"benchmarks.{name}").main(sys.argv[2:])
     return 0

@@ -37,12 +37,17 @@ class Program:
 
     @classmethod
     def parse(cls, text: str) -> Program:
-        """Read `pysyncobj`, or `NAME=COMMAND` for a node program of your own."""
+        """Read the name of a known peer, or `NAME=COMMAND` for a node program of your own."""
         name, equals, command = text.partition("=")
         if equals and name and command:
             return cls(name, tuple(shlex.split(command)))
+        if text in GO_PEERS:
+            path = HERE / "peers" / "bin" / text
+            if not path.exists():
+                raise argparse.ArgumentTypeError(f"first run `benchmarks/peers/build {text}`")
+            return cls(text, (str(path),))
         if text not in PEERS:
-            known = ", ".join(sorted(PEERS))
+            known = ", ".join([*GO_PEERS, *PEERS])
             raise argparse.ArgumentTypeError(f"write NAME=COMMAND, or one of: {known}")
         program, *flags = PEERS[text]
         return cls(text, (sys.executable, str(HERE / "peers" / program), *flags))
@@ -56,11 +61,12 @@ def add_against(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="PEER",
-        help="pysyncobj, pysyncobj-single, or NAME=COMMAND of any node program; may be repeated",
+        help=f"{', '.join([*GO_PEERS, *PEERS])}, or NAME=COMMAND of a node program; repeatable",
     )
 
 
 OURS = Program("quorum", (sys.executable, str(HERE / "node.py")))
+GO_PEERS = ("hashicorp", "etcd")
 PEERS = {
     "pysyncobj": ("pysyncobj_node.py",),
     "pysyncobj-single": ("pysyncobj_node.py", "--single"),

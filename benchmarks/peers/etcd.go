@@ -1,10 +1,8 @@
 // etcd as a node program (see ../node.py for what it is told and answers): each starts one server,
 // and the leader's one also is its client, by etcd's own library over 16 connections.
 //
-// Debian: apt install etcd-server golang-go golang-etcd-server-dev
-//
-//	cd benchmarks/peers && GO111MODULE=off GOPATH=/usr/share/gocode go build -o etcd etcd.go load.go
-//	python -m benchmarks throughput --against etcd=benchmarks/peers/etcd
+//	benchmarks/peers/build etcd
+//	python -m benchmarks throughput --against etcd
 package main
 
 import (
@@ -21,7 +19,7 @@ import (
 	"syscall"
 	"time"
 
-	"go.etcd.io/etcd/clientv3"
+	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 const (
@@ -39,7 +37,9 @@ func start(id int, peers []string, dir string) (string, *exec.Cmd) {
 	must(err)
 	client := listener.Addr().String()
 	must(listener.Close())
-	server := exec.Command("etcd", "--name", "n"+strconv.Itoa(id), "--data-dir", filepath.Join(dir, "etcd"),
+	self, err := os.Executable()
+	must(err)
+	server := exec.Command(self+"-server", "--name", "n"+strconv.Itoa(id), "--data-dir", filepath.Join(dir, "etcd"),
 		"--listen-client-urls", "http://"+client, "--advertise-client-urls", "http://"+client,
 		"--listen-peer-urls", "http://"+peers[id], "--initial-advertise-peer-urls", "http://"+peers[id],
 		"--initial-cluster", strings.Join(cluster, ","), "--log-level", "error", "--logger", "zap")

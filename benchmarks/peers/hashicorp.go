@@ -1,9 +1,7 @@
 // hashicorp/raft as a node program (see ../node.py for what it is told and answers).
 //
-// Debian: apt install golang-go golang-github-hashicorp-raft-dev golang-github-hashicorp-raft-boltdb-dev
-//
-//	cd benchmarks/peers && GO111MODULE=off GOPATH=/usr/share/gocode go build -o hashicorp hashicorp.go load.go
-//	python -m benchmarks throughput --against hashicorp=benchmarks/peers/hashicorp
+//	benchmarks/peers/build hashicorp
+//	python -m benchmarks throughput --against hashicorp
 //
 // Everything is as the library ships it, with the log cache that Consul puts before its store.
 package main
@@ -12,13 +10,12 @@ import (
 	"flag"
 	"io"
 	"net"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb"
+	wal "github.com/hashicorp/raft-wal"
 )
 
 const logCached = 512 // entries
@@ -49,7 +46,7 @@ func open(id int, peers []string, dir string, memory bool) (*raft.Raft, *counter
 		store := raft.NewInmemStore()
 		logs, stable = store, store
 	} else {
-		store, err := raftboltdb.NewBoltStore(filepath.Join(dir, "raft.db"))
+		store, err := wal.Open(dir)
 		must(err)
 		logs, err = raft.NewLogCache(logCached, store)
 		must(err)

@@ -1,9 +1,8 @@
 // etcd's raft alone, as `python -m benchmarks core` runs ours: three servers in one thread, messages
 // handed over in memory, each batch applied by all three before the next. Prints commands per second.
 //
-// Debian: apt install golang-go golang-etcd-server-dev
-//
-//	cd benchmarks/peers && GO111MODULE=off GOPATH=/usr/share/gocode go run raftcore.go -batch 100
+//	benchmarks/peers/build raftcore
+//	benchmarks/peers/bin/raftcore -batch 100
 package main
 
 import (
@@ -13,8 +12,8 @@ import (
 	"log"
 	"time"
 
-	"go.etcd.io/etcd/raft"
-	"go.etcd.io/etcd/raft/raftpb"
+	"go.etcd.io/raft/v3"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 const (
@@ -37,11 +36,12 @@ func must(err error) {
 
 func open(id uint64) *server {
 	storage := raft.NewMemoryStorage()
-	members := raftpb.ConfState{}
+	members := &raftpb.ConfState{}
 	for peer := uint64(1); peer <= servers; peer++ {
 		members.Voters = append(members.Voters, peer)
 	}
-	must(storage.ApplySnapshot(raftpb.Snapshot{Metadata: raftpb.SnapshotMetadata{Index: 1, Term: 1, ConfState: members}}))
+	metadata := &raftpb.SnapshotMetadata{Index: new(uint64(1)), Term: new(uint64(1)), ConfState: members}
+	must(storage.ApplySnapshot(&raftpb.Snapshot{Metadata: metadata}))
 	node, err := raft.NewRawNode(&raft.Config{
 		ID: id, ElectionTick: 10, HeartbeatTick: 1, Storage: storage, Applied: 1,
 		MaxSizePerMsg: 1 << 20, MaxInflightMsgs: 256,
@@ -63,10 +63,10 @@ func settle(group []*server) {
 			ready := each.node.Ready()
 			must(each.storage.Append(ready.Entries))
 			for _, message := range ready.Messages {
-				must(group[message.To-1].node.Step(message))
+				must(group[message.GetTo()-1].node.Step(message))
 			}
 			if count := len(ready.CommittedEntries); count > 0 {
-				each.applied = ready.CommittedEntries[count-1].Index
+				each.applied = ready.CommittedEntries[count-1].GetIndex()
 			}
 			each.node.Advance(ready)
 			if first, _ := each.storage.FirstIndex(); each.applied > first+compactAfter {
@@ -83,14 +83,14 @@ func main() {
 	group := []*server{open(1), open(2), open(3)}
 	must(group[0].node.Campaign())
 	settle(group)
-	entries := make([]raftpb.Entry, *batch)
-	for number := range entries {
-		entries[number].Data = make([]byte, size)
-	}
+	data := make([]byte, size)
 	before, begun := group[0].applied, time.Now()
 	for time.Since(begun).Seconds() < *seconds {
-		proposal := append([]raftpb.Entry(nil), entries...)
-		must(group[0].node.Step(raftpb.Message{Type: raftpb.MsgProp, From: 1, Entries: proposal}))
+		proposal := make([]*raftpb.Entry, *batch)
+		for number := range proposal {
+			proposal[number] = &raftpb.Entry{Data: data}
+		}
+		must(group[0].node.Step(&raftpb.Message{Type: raftpb.MsgProp.Enum(), From: new(uint64(1)), Entries: proposal}))
 		settle(group)
 	}
 	elapsed := time.Since(begun).Seconds()
