@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -21,7 +22,7 @@ import trio
 from outcome import Maybe
 
 from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
-from quorumkit.bridge.portal import Start, open_portal, with_portal
+from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 
 A = TypeVar("A")
 F = TypeVar("F")
@@ -29,14 +30,19 @@ P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
+WAKE_CHAINS = 2
+"""Threads that are woken at a time. Only one of them can have the interpreter's lock. If all were
+woken together, each would fall asleep again to wait for it, and so would the trio thread."""
+
 
 class Sleeper:
     """A thread that waits for a result."""
 
-    __slots__ = ("asleep", "result")
+    __slots__ = ("asleep", "is_awake", "result")
 
     def __init__(self) -> None:
         self.result: Maybe[Any] | None = None
+        self.is_awake = False
         self.asleep = Lock()
         """Held until there is a result."""
         self.asleep.acquire()
@@ -74,6 +80,13 @@ def within(seconds: float, manager: AbstractContextManager[T]) -> Iterator[T]:
 class ThreadCallers(Callers[Sleeper]):
     """Threads that wait for results."""
 
+    def __init__(
+        self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
+    ) -> None:
+        super().__init__(portal, make_error, managers)
+        self._answered: deque[Sleeper] = deque()
+        """Threads that have their results and still sleep."""
+
     def wait(
         self, start: Start[T], scope: trio.CancelScope | None = None, *, writes: bool = True
     ) -> T:
@@ -81,13 +94,15 @@ class ThreadCallers(Callers[Sleeper]):
         if get_ident() == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
         sleeper, deadline = Sleeper(), _deadline.get()
-        self._post(start, sleeper)
         result: Maybe[T] | None = None
         try:
+            self._post(start, sleeper)
             seconds = -1 if deadline == inf else max(0.0, deadline - monotonic())
             sleeper.asleep.acquire(timeout=seconds)
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
+            sleeper.is_awake = True
+            self._wake_next()
             if result is None and scope is not None:
                 self.portal.cancel(scope)
         if result is None:
@@ -124,7 +139,20 @@ class ThreadCallers(Callers[Sleeper]):
     def _deliver(self) -> None:
         for sleeper, result in self._take_results():
             sleeper.result = result
+            self._answered.append(sleeper)
+        for _ in range(WAKE_CHAINS):
+            self._wake_next()
+
+    def _wake_next(self) -> None:
+        """Wake one thread that has its result; that thread wakes the next one."""
+        while self._answered:
+            try:
+                sleeper = self._answered.popleft()
+            except IndexError:  # another thread took the last one
+                return
             sleeper.asleep.release()
+            if not sleeper.is_awake:  # else it has given up, and wakes no other
+                return
 
 
 class ThreadIterator(Iterator[T]):
