@@ -116,6 +116,7 @@ def test_each_file_of_a_core_has_its_test_file(package):
         "messages",
         "events",
         "effects",
+        "values",
     }  # covered by the rules that use them
     for path in (ROOT / "src" / package / "core").glob("*.py"):
         if path.stem not in exempt:

@@ -45,6 +45,9 @@ class Config:
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.
+        thrifty_after: after so many rounds in a row, each within `commit_delay` of the one before,
+            the leader sends rounds only to a majority. The other followers receive one batch per
+            `commit_delay`. This saves messages and syncs; `commit_delay=0` disables it.
         entries_max: entries in one AppendEntries message.
         message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
         inflight_max: AppendEntries messages without a reply that a leader sends to one follower.
@@ -71,6 +74,7 @@ class Config:
     forward: bool = False
     disk_grace: float = 2.0
     commit_delay: float = 0.005
+    thrifty_after: int = 64
     entries_max: int = 1024
     message_bytes_max: int = 1 << 20
     inflight_max: int = 16
@@ -123,6 +127,7 @@ class Config:
 
 
 _COUNTS = (
+    "thrifty_after",
     "entries_max",
     "message_bytes_max",
     "inflight_max",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, forwarding, lease, membership, reads
+from quorum.core import election, forwarding, lease, membership, reads, thrift
 from quorum.core.majority import reached
 from quorum.core.raft import Raft
 from quorum.core.state import State
@@ -220,3 +220,37 @@ def silent_leader_awaited(patch):
             state.restart_election_timer()
 
     patch.setattr(election, "election_timeout", sabotaged)
+
+
+@broken(Named(TESTS + "test_a_lease_read_needs_a_step_while_the_machine_is_behind"))
+def lease_read_ahead_of_the_machine(patch):
+    """Answers a lease read at once although committed entries are not applied."""
+    patch.setattr(reads, "leased_index", lambda state: (state.commit, lease.lease_end(state)))
+
+
+@broken(
+    Named(
+        "tests/quorum/trio/test_lease_reads.py"
+        "::test_a_suspended_leader_does_not_trust_its_expired_lease"
+    )
+)
+def lease_read_ignores_the_clock(patch):
+    """Trusts a lease until the core takes its next step."""
+    patch.setattr(reads, "leased_index", lambda state: (state.commit, float("inf")))
+
+
+@broken(
+    Named(
+        "tests/quorum/core/test_thrift.py::test_a_read_survives_the_failure_of_the_chosen_follower"
+    )
+)
+def deferred_follower_forgotten(patch):
+    """Sets no deadline for the followers that a thrifty round leaves out."""
+    begin = thrift.begin_round
+
+    def sabotaged(state, *, to_all):
+        notice = state.commit_notice
+        begin(state, to_all=to_all)
+        state.commit_notice = notice
+
+    patch.setattr(thrift, "begin_round", sabotaged)

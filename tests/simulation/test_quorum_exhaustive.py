@@ -56,6 +56,14 @@ def test_three_servers_keep_every_promise_up_to_depth_11():
     assert search.states > 10_000
 
 
+def test_thrifty_rounds_keep_every_promise_up_to_depth_8():
+    """An established leader of three servers gets a write and a read."""
+    budget = {"requests": 1, "reads": 1, "heartbeats": 1, "timeouts": 0, "instant_disks": True}
+    search = searched(3, 8, thrifty=True, leases=True, **budget)
+
+    assert (None, 8) == (search.violation, search.depth)
+
+
 def test_equal_searches_visit_equal_states():
     """Nothing depends on chance, or on the order in which sets are kept."""
     one, two = (searched(2, 12, requests=1, crashes=1) for _ in range(2))

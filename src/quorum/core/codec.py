@@ -58,6 +58,10 @@ def unpack(data: bytes) -> Entries:
     first, count, term_runs, stamp_runs = _HEADER.unpack_from(data)
     if count > ENTRIES_MAX or first == 0:
         raise ValueError(f"a run of {count} entries from index {first} is out of bounds")
+    if size == _HEADER.size and count == term_runs == stamp_runs == 0:  # a heartbeat
+        entries = Entries(first)
+        entries.packed = data
+        return entries
     offset = _HEADER.size
     kinds_at = offset + (term_runs + stamp_runs) * _RUN.size
     lengths_at = kinds_at + count
@@ -113,24 +117,21 @@ def unpack_members(data: bytes) -> Members:
 
 
 def _pack(entries: Entries) -> bytes:
-    count = len(entries)
+    count = len(entries.terms)
+    if count == 0:  # a heartbeat
+        return _HEADER.pack(entries.first, 0, 0, 0)
     if count > ENTRIES_MAX:
         raise ValueError(f"a run of {count} entries is longer than {ENTRIES_MAX}")
     terms, stamps = _runs(entries.terms), _runs(entries.stamps)
     runs = (len(terms) + len(stamps)) // 2
-    head = bytearray(_HEADER.size + runs * _RUN.size + 5 * count)
-    _HEADER.pack_into(head, 0, entries.first, count, len(terms) // 2, len(stamps) // 2)
-    struct.pack_into("<" + "QI" * runs, head, _HEADER.size, *terms, *stamps)
-    offset = _HEADER.size + runs * _RUN.size
-    head[offset : offset + count] = entries.kinds
-    struct.pack_into(f"<{count}I", head, offset + count, *map(len, entries.payloads))
-    return b"".join((head, *entries.payloads))
+    header = _HEADER.pack(entries.first, count, len(terms) // 2, len(stamps) // 2)
+    columns = struct.pack("<" + "QI" * runs, *terms, *stamps)
+    lengths = struct.pack(f"<{count}I", *map(len, entries.payloads))
+    return b"".join((header, columns, entries.kinds, lengths, *entries.payloads))
 
 
 def _runs(column: tuple[int, ...]) -> list[int]:
     """Run-length encoding, flat: value, length, value, length ..."""
-    if not column:
-        return []
     if column.count(column[0]) == len(column):
         return [column[0], len(column)]
     return [number for value, same in groupby(column) for number in (value, len(tuple(same)))]

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from quorum.core.events import Tag, Ticket
 from quorum.core.messages import Entries, Index, Message, NodeId, SnapshotMark, Term
+from quorum.core.values import value
 
 
 class Role(Enum):
@@ -50,7 +51,7 @@ class Refusal(Enum):
     voters."""
 
 
-@frozen
+@value
 class Send:
     """Send a message to one peer; it may be lost, duplicated or reordered."""
 
@@ -71,7 +72,7 @@ class SendSnapshot:
     mark: SnapshotMark
 
 
-@frozen
+@value
 class Persist:
     """Make this state durable in one atomic write, then report `Persisted(ticket)`.
 
@@ -87,7 +88,7 @@ class Persist:
     reset: SnapshotMark | None = None
 
 
-@frozen
+@value
 class Apply:
     """Apply these committed and durable entries, then report `Applied(entries.last)`."""
 
@@ -121,7 +122,7 @@ class Trim:
     """The term of the entry just before `first`."""
 
 
-@frozen
+@value
 class Admit:
     """The tagged request was appended at index `first` in term `term`, but is not committed yet.
 
@@ -134,7 +135,7 @@ class Admit:
     term: Term
 
 
-@frozen
+@value
 class Answer:
     """The tagged request may proceed: the state machine has applied at least `index`."""
 

@@ -18,6 +18,7 @@ from quorum.core.messages import (
     SnapshotMark,
     Term,
 )
+from quorum.core.values import value
 
 Tag: TypeAlias = int
 """The driver's ID of a request, unique while the server runs. The answer carries it too."""
@@ -44,7 +45,7 @@ class Recovered:
     """Identifies the data directory."""
 
 
-@frozen
+@value
 class Received:
     """A message arrived from another server."""
 
@@ -74,7 +75,7 @@ class PartReceived:
     peer: NodeId
 
 
-@frozen
+@value
 class Proposed:
     """A request to append these commands to the log, consecutively and all or none.
 
@@ -85,7 +86,7 @@ class Proposed:
     commands: tuple[bytes, ...]
 
 
-@frozen
+@value
 class ReadRequested:
     """The application wants to read the state machine (thesis 6.4).
 
@@ -132,14 +133,14 @@ class TransferRequested:
     to: NodeId
 
 
-@frozen
+@value
 class Persisted:
     """Everything up to and including this ticket is durable: it survives a power cut."""
 
     ticket: Ticket
 
 
-@frozen
+@value
 class Applied:
     """The state machine has applied everything up to and including this index."""
 

@@ -8,6 +8,7 @@ may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`
 
 from __future__ import annotations
 
+from quorum.core import thrift
 from quorum.core.effects import Admit, Refusal, Refuse
 from quorum.core.events import Proposed, Tag
 from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
@@ -68,6 +69,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
     elif state.overloaded:
         refusal = Refusal.OVERLOADED
     else:
+        thrift.serve_all(state)
         first = state.append(Kind.COMMAND, message.commands)
         reply(state, sender, message, Admit(0, first, state.term))
         return

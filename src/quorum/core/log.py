@@ -168,10 +168,10 @@ class Log:
         low = entries.first - self.first
         mine = self._terms[low : low + len(entries.terms)]
         theirs = list(entries.terms)
-        if mine == theirs:
-            return entries.last
-        same = next((k for k, (a, b) in enumerate(zip(mine, theirs, strict=False)) if a != b), None)
-        return entries.first - 1 + (len(mine) if same is None else same)
+        if mine == theirs[: len(mine)]:
+            return entries.first - 1 + len(mine)
+        same = next(k for k, (a, b) in enumerate(zip(mine, theirs, strict=False)) if a != b)
+        return entries.first - 1 + same
 
     def last_within(self, index: Index, term: Term) -> Index:
         """The highest index, at most `index`, whose term is at most `term`.

@@ -15,6 +15,8 @@ from typing import TypeAlias
 import attrs
 from attrs import define, field, frozen
 
+from quorum.core.values import value
+
 NodeId: TypeAlias = str
 """A server's name, unique in its cluster. It stays the same when the server gets a new disk."""
 
@@ -266,7 +268,7 @@ class VoteReply:
     """The candidate is not a member any more, and its log does not show that."""
 
 
-@frozen
+@value
 class AppendEntries:
     """Invoked by the leader to replicate log entries; also its heartbeat (Figure 2, §5.3)."""
 
@@ -282,7 +284,7 @@ class AppendEntries:
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
 
 
-@frozen
+@value
 class AppendReply:
     """Answer to AppendEntries and to an installed snapshot."""
 

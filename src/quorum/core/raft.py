@@ -192,6 +192,8 @@ class Raft:
         if state.is_leader:
             deadline = min(state.heartbeat_deadline, state.commit_notice)
             return min(deadline, state.transfer.deadline) if state.transfer else deadline
+        if not state.asked and not state.forwarded:
+            return state.election_deadline
         asked = (*state.asked.values(), *state.forwarded.values())
         return min([state.election_deadline, *[question.deadline for question in asked]])
 
@@ -199,6 +201,10 @@ class Raft:
     def identity(self) -> Identity:
         """The server ID and cluster ID that accompany each outgoing message."""
         return self._state.identity
+
+    def leased_index(self) -> tuple[Index, float]:
+        """See `quorum.core.reads.leased_index`."""
+        return reads.leased_index(self._state)
 
     def _handle(self, event: Event) -> None:
         state = self._state
@@ -321,8 +327,9 @@ class Raft:
     def _check_timers(self) -> None:
         state = self._state
         if not state.is_leader:
-            reads.expire_asked(state)
-            forwarding.give_up(state, before=state.now)
+            if state.asked or state.forwarded:
+                reads.expire_asked(state)
+                forwarding.give_up(state, before=state.now)
             if state.now >= state.election_deadline:
                 election.election_timeout(state)
         elif state.now >= state.heartbeat_deadline:

@@ -15,10 +15,11 @@ from __future__ import annotations
 
 from collections import deque
 
+from quorum.core import thrift
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
-from quorum.core.lease import confirmed_round, holds_lease
-from quorum.core.messages import NodeId, ReadIndex, ReadIndexReply
+from quorum.core.lease import confirmed_round, holds_lease, lease_end
+from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply
 from quorum.core.state import Asked, Read, State
 
 
@@ -42,12 +43,20 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
         _ask(state, state.leader, event.tag)
 
 
+def leased_index(state: State) -> tuple[Index, float]:
+    """Return the index for reads under the lease, and until when they need not wait for anything.
+
+    The lease stands for steps 1 and 3. The answer is valid until the next step.
+    """
+    is_ready = state.leader == state.id and state.applied >= state.commit
+    return state.commit, lease_end(state) if is_ready else float("-inf")
+
+
 def _begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
     """Steps 1 and 2, on the leader; step 3 begins at the end of the step."""
     if state.commit < state.term_start:
         state.early_reads.append(asker)
         return
-    state.beat = True
     round_ = state.round + 1
     if isinstance(asker, tuple):
         peer, context = asker
@@ -78,6 +87,7 @@ def _ask(state: State, leader: NodeId, tag: Tag) -> None:
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
     """Handle a follower's request for a read index."""
     if state.is_leader:
+        thrift.serve_all(state)
         _begin(state, (sender, message.context))
     else:
         state.send(sender, ReadIndexReply(state.term, message.context, None))

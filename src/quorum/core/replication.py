@@ -10,7 +10,7 @@ only when they are durable.
 
 from __future__ import annotations
 
-from quorum.core import forwarding, identity, lease, membership
+from quorum.core import forwarding, identity, lease, membership, thrift
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
 from quorum.core.majority import reached
@@ -154,25 +154,34 @@ def advance_commit(state: State) -> None:
 def replicate(state: State) -> None:
     """Send every follower what it lacks, as far as its window goes; heartbeats where due."""
     notice = state.now >= state.commit_notice
+    awaited = state.reads[-1].round if state.reads else 0  # by the newest read
     if state.beat:
         state.heartbeat_deadline = state.now + state.config.heartbeat
-    if not state.beat and not notice and not _any_peer_lags(state):
+        awaited = state.round + 1
+    if awaited <= state.round and not notice and not _any_peer_lags(state):
         return
     state.round += 1
+    thrift.begin_round(state, to_all=state.beat or notice)
     runs: dict[Index, AppendEntries] = {}  # followers in step with each other share a message
     for name, peer in state.peers.items():
-        _send_entries(state, name, peer, runs)
-        if (state.beat and peer.told < state.round) or (notice and peer.commit < state.commit):
+        if name in state.deferred:
+            continue
+        if peer.next <= state.log.last_index:
+            _send_entries(state, name, peer, runs)
+        if peer.told < awaited or (notice and peer.commit < state.commit):
             _send_heartbeat(state, name, peer)
     state.beat = False
-    if notice or all(peer.commit >= state.commit for peer in state.peers.values()):
+    if not state.deferred and all(peer.commit >= state.commit for peer in state.peers.values()):
         state.commit_notice = float("inf")
 
 
 def _any_peer_lags(state: State) -> bool:
     last, config = state.log.last_index, state.config
-    window = config.inflight_max, config.inflight_bytes_max
-    return any(peer.next <= last and peer.ready(*window) for peer in state.peers.values())
+    for name, peer in state.peers.items():
+        lacks = peer.next <= last and name not in state.deferred
+        if lacks and peer.ready(config.inflight_max, config.inflight_bytes_max):
+            return True
+    return False
 
 
 def _send_entries(

@@ -44,6 +44,7 @@ def _step_down(state: State) -> None:
     state.founding = False
     membership.settle_transfer(state)
     state.peers = {}
+    state.deferred = ()
     state.seen_forwards.clear()
     state.beat = False
     state.heartbeat_deadline = state.commit_notice = float("inf")

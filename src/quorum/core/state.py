@@ -40,6 +40,8 @@ from quorum.core.progress import Progress
 if TYPE_CHECKING:
     from random import Random
 
+_LEADER = Role.LEADER  # each step asks several times, and Python 3.11 looks up enum members slowly
+
 
 @define
 class Read:
@@ -134,6 +136,11 @@ class State:
     heartbeat_deadline: float = float("inf")
     commit_notice: float = float("inf")
     """The deadline for sending the newest commit index to the followers."""
+    deferred: tuple[NodeId, ...] = ()
+    """Followers that receive nothing before `commit_notice` (see `thrift`)."""
+    round_began: float = 0.0
+    quick_rounds: int = 0
+    """Consecutive rounds that began within `Config.commit_delay` of the one before."""
     uncommitted_bytes: int = 0
     clock_base: int = 0
     clock_origin: float = 0.0
@@ -304,7 +311,7 @@ class State:
     @property
     def is_leader(self) -> bool:
         """Whether this server leads its term."""
-        return self.role is Role.LEADER
+        return self.role is _LEADER
 
     @property
     def overloaded(self) -> bool:

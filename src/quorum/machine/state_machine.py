@@ -151,13 +151,13 @@ class WithoutResult:
 
 def succeeded(result: Any) -> Any:
     """Return the result of a command, or raise the error that it stands for."""
+    if not isinstance(result, (Failed, WithoutResult)):
+        return result
     if isinstance(result, SessionEnded):
         raise SessionExpired(result.reason)
     if isinstance(result, Failed):
         raise CommandFailed(result.reason)
-    if isinstance(result, WithoutResult):
-        raise AppliedWithoutResult(result.reason)
-    return result
+    raise AppliedWithoutResult(result.reason)
 
 
 class CommandMachine(ABC):

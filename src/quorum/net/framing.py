@@ -52,6 +52,11 @@ class FrameReader:
         Then nothing of this call is delivered, and the caller closes the connection.
         """
         buffer = self._buffer
+        if not buffer and 0 < len(data) - _FRAME.size <= self._limit:
+            body = data[_FRAME.size :]
+            length, checksum = _FRAME.unpack_from(data)
+            if length == len(body) and checksum == zlib.crc32(body):
+                return [body]  # most reads bring exactly one frame
         buffer += data
         bodies: list[bytes] = []
         start, stop = 0, len(buffer)

@@ -142,13 +142,16 @@ def decode(data: bytes) -> Message:
 
 def _encode(message: Message) -> bytes:
     match message:
-        case AppendEntries(term, previous_index, previous_term, commit, round_, entries, sent):
-            numbers = (term, previous_index, previous_term, commit, round_)
-            head = _APPEND_ENTRIES_BODY.pack(VERSION, _APPEND_ENTRIES, *numbers, sent)
-            return head + pack(entries)
-        case AppendReply(term, round_, match_, hint_index, hint_term, version, promise):
-            numbers = (match_ is not None, match_ or 0, hint_index, hint_term, version)
-            return _APPEND_REPLY_BODY.pack(VERSION, _APPEND_REPLY, term, round_, *numbers, promise)
+        case AppendEntries():  # patterns with fields are too slow for the two frequent messages
+            previous = message.previous_index, message.previous_term
+            numbers = (message.term, *previous, message.commit, message.round)
+            head = _APPEND_ENTRIES_BODY.pack(VERSION, _APPEND_ENTRIES, *numbers, message.sent)
+            return head + pack(message.entries)
+        case AppendReply():
+            optional = (message.match is not None, message.match or 0)
+            numbers = (message.term, message.round, *optional, message.hint_index)
+            rest = message.hint_term, message.version, message.promise
+            return _APPEND_REPLY_BODY.pack(VERSION, _APPEND_REPLY, *numbers, *rest)
         case RequestVote(term, index, last_term, pre_vote, disrupt):
             numbers = (term, index, last_term, pre_vote, disrupt)
             return _REQUEST_VOTE_BODY.pack(VERSION, _REQUEST_VOTE, *numbers)

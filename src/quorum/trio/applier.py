@@ -237,6 +237,8 @@ class Applier:
 def _slice_end(entries: Entries, start: int) -> int:
     """Return where the slice ends that begins at `start`; both count from the first entry."""
     payloads = entries.payloads[start : start + SLICE_ENTRIES_MAX]
+    if sum(map(len, payloads)) <= SLICE_BYTES_MAX:
+        return start + len(payloads)
     sizes = accumulate(map(len, payloads))
     return start + max(1, bisect_right(list(sizes), SLICE_BYTES_MAX))
 

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 import outcome
 import trio
 from attrs import define, field
+from trio.lowlevel import current_task, reschedule, wait_task_rescheduled
 
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.messages import Index, NodeId, Term
@@ -28,6 +29,26 @@ MakeError: TypeAlias = Callable[[], QuorumError]
 """Makes an error. Each caller gets its own, because a shared one would collect all tracebacks."""
 
 
+class _Result(outcome.Outcome[Any]):
+    """Like `outcome.Value`, but cheaper to create and to unwrap."""
+
+    __slots__ = ("value",)
+    __setattr__ = object.__setattr__
+    __delattr__ = object.__delattr__
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+    def unwrap(self) -> Any:
+        return self.value
+
+    def send(self, gen: Any) -> Any:
+        return gen.send(self.value)
+
+    async def asend(self, agen: Any) -> Any:
+        return await agen.asend(self.value)
+
+
 @define(eq=False)
 class Waiter:
     """The result that one caller waits for: in a task, or in a callback."""
@@ -42,9 +63,9 @@ class Waiter:
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
-        self._task = trio.lowlevel.current_task()
+        self._task = current_task()
         # Awaited by the caller: a coroutine of our own here would cost each of them 5 % more.
-        return trio.lowlevel.wait_task_rescheduled(self._abort)  # noqa: ASYNC105
+        return wait_task_rescheduled(self._abort)  # noqa: ASYNC105
 
     def then(self, callback: Callable[[outcome.Maybe[Any]], None]) -> None:
         """Register a callback for the result, instead of calling `wait`."""
@@ -53,7 +74,7 @@ class Waiter:
     def settle(self, result: object) -> None:
         """Complete the future with a result."""
         if self._task is not None:
-            trio.lowlevel.reschedule(self._task, outcome.Value(result))
+            reschedule(self._task, _Result(result))
             self._task = None
         elif self._callback is not None:
             self._callback(outcome.Value(result))
@@ -61,7 +82,7 @@ class Waiter:
     def fail(self, error: QuorumError) -> None:
         """Complete the future with an error."""
         if self._task is not None:
-            trio.lowlevel.reschedule(self._task, outcome.Error(error))
+            reschedule(self._task, outcome.Error(error))
             self._task = None
         elif self._callback is not None:
             self._callback(outcome.Error(error))
@@ -96,7 +117,7 @@ class Group:
     @property
     def entries(self) -> int:
         """The number of entries that the callers wait for."""
-        return sum(waiter.many or 1 for waiter in self.waiters)
+        return len(self.commands) or len(self.waiters)
 
     def settle(self, result: object) -> None:
         """Give this answer to all callers."""

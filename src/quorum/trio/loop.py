@@ -57,6 +57,7 @@ from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
+from quorum.trio.lease_reads import LeaseReads
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
 from quorum.trio.storage_writer import StorageWriter
@@ -80,6 +81,7 @@ class Loop:
         self.core = core
         self.counters = Counters()
         self.inbox = Inbox()
+        self.lease_reads = LeaseReads(core)
         self.pending = Pending(config)
         self.pending.silent_voters = lambda: core.statistics().silent
         self.snapshots = SnapshotTaker(machine, storage, self.inbox, self.counters)
@@ -113,6 +115,7 @@ class Loop:
         """Stop the loop, and fail all pending and future requests."""
         self._idle = False
         self.announced = Announce(Role.FOLLOWER, self.announced.term, None)
+        self.lease_reads.close()
         self.pending.close(error)
         self.applier.close(error)
         self.snapshots.close(error)
@@ -151,11 +154,11 @@ class Loop:
     def _turn(self, events: Sequence[Event]) -> None:
         """Step the core and perform its effects, until no immediate events are left."""
         self._idle = False
+        self.lease_reads.reset()
         while True:
             effects = self.core.step(events, now=trio.current_time())
             self.counters.turns += 1
-            events = self._perform(effects)
-            if not events:
+            if not effects or not (events := self._perform(effects)):
                 break
         self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline))
         self._idle = True

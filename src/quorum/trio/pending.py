@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import count
 from math import inf
-from typing import Any
+from typing import Any, NoReturn
 
 from quorum.config import Config
 from quorum.core.codec import MEMBERS_BYTES_MAX
@@ -59,6 +59,7 @@ class Pending:
         self._config = config
         self._tags = count(1)
         self._waiting = 0
+        self._waiting_max = config.pending_max
         self._gathered: list[Group] = []
         self._readers: dict[tuple[bool, float], Group] = {}
         self._events: list[Event] = []
@@ -79,9 +80,8 @@ class Pending:
         """Request that a command is replicated."""
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        self._check_size(len(command))
-        waiter = self._new_waiter()
         group = self._room(1, len(command))
+        waiter = Waiter()
         group.waiters.append(waiter)
         group.commands.append(command)
         return waiter
@@ -92,8 +92,7 @@ class Pending:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
             raise TypeError("commands are bytes, all of them")
-        self._check_size(sum(map(len, commands)))
-        waiter = self._new_waiter(len(commands))
+        waiter = Waiter(len(commands))
         group = self._room(len(commands), sum(map(len, commands)))
         group.waiters.append(waiter)
         group.commands.extend(commands)
@@ -224,7 +223,7 @@ class Pending:
 
     def close(self, error: MakeError) -> None:
         """Let all requests fail, because the server stops. Later ones raise this error at once."""
-        self._closed = self._closed or error
+        self._closed, self._waiting_max = self._closed or error, 0
         for group in self._admitted:
             self._fail(group, interrupted)
         for group in self._asked.values():  # commands may have been forwarded to the leader
@@ -245,25 +244,29 @@ class Pending:
 
     # Helpers.
 
-    def _check_size(self, size: int) -> None:
+    def _new_waiter(self) -> Waiter:
+        if self._waiting >= self._waiting_max:
+            self._reject()
+        self._waiting += 1
+        return Waiter()
+
+    def _reject(self) -> NoReturn:
+        self.raise_if_closed()
+        raise Overloaded(
+            f"{self._waiting} requests wait for an answer here (pending_max); nothing was "
+            f"written: back off, then retry"
+        )
+
+    def _room(self, entries: int, size: int) -> Group:
+        """Count a caller and return its group. The core admits whole groups, so they are small."""
         if size > self._config.command_bytes_max:
             raise ValueError(
                 f"{size} bytes in one call are above command_bytes_max "
                 f"({self._config.command_bytes_max}); nothing was written"
             )
-
-    def _new_waiter(self, many: int = 0) -> Waiter:
-        self.raise_if_closed()
-        if self._waiting >= self._config.pending_max:
-            raise Overloaded(
-                f"{self._waiting} requests wait for an answer here (pending_max); nothing was "
-                f"written: back off, then retry"
-            )
+        if self._waiting >= self._waiting_max:
+            self._reject()
         self._waiting += 1
-        return Waiter(many)
-
-    def _room(self, entries: int, size: int) -> Group:
-        """Return the group for these commands. The core admits whole groups, so they are small."""
         if self._gathered:
             group = self._gathered[-1]
             if (

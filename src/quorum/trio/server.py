@@ -94,6 +94,8 @@ class Server:
         """
         if not max_age >= 0.0:
             raise ValueError(f"max_age is {max_age} s, must not be negative")
+        if lease and (leased := self._loop.lease_reads.read()) is not None:
+            return leased
         waiter = self._pending.read(lease=lease, max_age=max_age)
         self._inbox.wake()
         index: Index = await waiter.wait()

@@ -252,3 +252,29 @@ def test_a_read_whose_entries_will_not_come_is_refused_when_the_leader_is_lost(m
     assert [Refuse(7, Refusal.NOT_LEADER, None)] == refusals(group, "c")
     group.step("c", ReadRequested(8, max_age=1000.0))
     assert [Refuse(8, Refusal.NOT_LEADER, None)] == refusals(group, "c")[1:]
+
+
+def test_a_stream_of_reads_does_not_keep_an_isolated_leader_in_office(make_group):
+    """Rounds for reads once postponed the heartbeat, and with it CheckQuorum, without end."""
+    group = make_group()
+    group.elect("a")
+
+    for tag in range(100, 200):
+        group.now += group.config.heartbeat / 2
+        group.step("a", ReadRequested(tag))
+
+    assert len(refusals(group, "a")) == 100
+
+
+def test_a_lease_read_needs_a_step_while_the_machine_is_behind(make_group):
+    """The lease replaces the round of messages, not the wait for the state machine."""
+    group = make_group("abc", Config(lease_drift=0.1))
+    group.elect("a")
+    assert group.nodes["a"].leased_index()[1] > group.now
+    assert group.nodes["b"].leased_index()[1] < group.now
+
+    group.slow_disks.add("a")
+    group.propose("a", b"x")
+    group.settle()
+
+    assert group.nodes["a"].leased_index()[1] < group.now

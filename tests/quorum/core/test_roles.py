@@ -22,6 +22,7 @@ def test_a_leader_that_steps_down_settles_everything(make_group):
     """Reads and transfers are answered, nothing is left hanging."""
     group = make_group()
     group.elect("a")
+    group.propose("a", b"b lacks this, so the transfer cannot begin")
     group.step("a", ReadRequested(101), TransferRequested(102, "b"))
 
     group.pass_time(2.0, lambda sender, to, _: "a" not in (sender, to))

@@ -92,7 +92,7 @@ def test_a_follower_that_is_too_far_behind_gets_a_snapshot_and_then_entries(make
 
 def test_servers_take_their_snapshots_in_turns(make_group):
     """A snapshot of a large state is work, so in each interval every server has its own index."""
-    group = make_group(config=Config(snapshot_entries=30, tail_entries=0))
+    group = make_group(config=Config(snapshot_entries=30, tail_entries=0, thrifty_after=1000))
     group.elect("a")
 
     fill(group, "a", 100)

@@ -56,6 +56,8 @@ class Budget:
     """Transfers of leadership, to the second server."""
     protected: bool = False
     """PreVote and CheckQuorum are on; a leader's timeout is the silence of its majority."""
+    thrifty: bool = False
+    """Leaders send all rounds but heartbeats to a bare majority."""
     leases: bool = False
     """Leases are on as well, and the history begins with the first server as leader."""
 
@@ -119,7 +121,11 @@ class Search:
         self._names = tuple("abcdefg"[: self.nodes])
         founders = self._names[:-1] if one.changes else self._names
         self._servers = Servers(
-            founders, protected=one.protected, leases=one.leases, rounds=bool(one.reads)
+            founders,
+            protected=one.protected,
+            leases=one.leases,
+            rounds=bool(one.reads),
+            thrifty=one.thrifty,
         )
         left = (one.timeouts,) * self.nodes
         left += (one.requests, one.heartbeats, one.crashes, one.repeats, one.reads, one.changes)

@@ -183,6 +183,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
     if not state.config.check_quorum:
         state.heard = float("-inf")
     state.run = None
+    state.quick_rounds = 0
 
 
 def _calm(message: Message) -> Message:
@@ -207,9 +208,12 @@ class Servers:
         protected: bool = False,
         leases: bool = False,
         rounds: bool = False,
+        thrifty: bool = False,
     ) -> None:
         self.members = Members(voters=founders)
         self._config = LEASED if leases else PROTECTED if protected else PLAIN
+        if thrifty:
+            self._config = evolve(self._config, thrifty_after=1)
         self._leases, self._rounds = leases, rounds or leases
         self._chance = Steady()
         self._known: dict[Any, Local] = {}

@@ -112,6 +112,7 @@ def draw_config(random: Random) -> Config:
         disk_grace=election_timeout * random.choice((1, 4)),
         forward=random.random() < 0.5,
         commit_delay=heartbeat * random.choice((0.0, 0.1, 1.0)),
+        thrifty_after=1 if heartbeat > 0.1 else 8,
         entries_max=random.choice((1, 2, 8, 1024)),
         message_bytes_max=random.choice((1, 64, 1 << 20)),
         inflight_max=random.choice((1, 2, 16)),

@@ -1,0 +1,48 @@
+"""Reads under the leader's lease that return without suspending the caller (thesis 6.4.1).
+
+The core says for which index, and until when, a read needs neither messages nor the state machine.
+That stays true until its next step. A caller that never suspends would keep all other tasks from
+running, so there is a budget for such reads. When it is spent, readers wait for the next step.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+import trio
+
+from quorum.core.messages import Index
+from quorum.core.raft import Raft
+
+READS_MAX = 8192
+SECONDS_MAX = 0.005
+"""The budget between two steps of the core. The time counts from the first read."""
+
+
+class LeaseReads:
+    """Answers lease reads between two steps of one core."""
+
+    def __init__(self, core: Raft) -> None:
+        self._core = core
+        self._clock = trio.lowlevel.current_clock()
+        self._index: Index = 0
+        self._until = -inf
+        self._reads = 0
+        self._closed = False
+
+    def read(self) -> Index | None:
+        """Return the read's index, or None if the read must go through the core."""
+        now = self._clock.current_time()
+        if self._reads == 0 and not self._closed:
+            self._index, lease_end = self._core.leased_index()
+            self._until = min(lease_end, now + SECONDS_MAX)
+        self._reads += 1
+        return self._index if now < self._until and self._reads <= READS_MAX else None
+
+    def reset(self) -> None:
+        """Discard the core's answer, because it takes a step."""
+        self._reads = 0
+
+    def close(self) -> None:
+        """Answer no more reads, because the server stops."""
+        self._closed, self._until = True, -inf

@@ -1,0 +1,95 @@
+"""A busy leader sends rounds to a majority, and to the other followers in batches."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from quorum.config import Config
+from quorum.core.effects import Answer
+from quorum.core.events import ReadRequested
+
+CONFIG = Config(thrifty_after=3, forward=True)
+
+
+def write(group):
+    """Commit a command at the leader, and return the followers that it was sent to."""
+    group.propose("a", b"x")
+    receivers = {to for _, to, _ in group.mail}
+    group.settle()
+    return receivers
+
+
+def busy(group):
+    group.elect("a")
+    for _ in range(5):
+        write(group)
+    return group
+
+
+@pytest.mark.parametrize("names", ["ab", "abc", "abcd", "abcde"])
+def test_a_busy_leader_commits_with_a_bare_majority(make_group, names):
+    """The other followers have applied everything after `commit_delay`."""
+    group = busy(make_group(names, CONFIG))
+
+    assert len(write(group)) == len(names) // 2
+    assert len(group.applied["a"]) == 6
+    group.pass_time(CONFIG.commit_delay)
+    assert all(len(group.applied[name]) == 6 for name in names)
+
+
+def test_a_pause_ends_thrifty_rounds(make_group):
+    """A leader that has time sends to all followers at once."""
+    group = busy(make_group("abc", CONFIG))
+    group.pass_time(3 * CONFIG.commit_delay)
+
+    assert write(group) == {"b", "c"}
+
+
+def test_no_follower_is_deferred_without_a_commit_delay(make_group):
+    """`commit_delay=0` disables thrifty rounds."""
+    assert write(busy(make_group("abc", evolve(CONFIG, commit_delay=0.0)))) == {"b", "c"}
+
+
+def test_a_read_survives_the_failure_of_the_chosen_follower(make_group):
+    """The deferred follower confirms it after `commit_delay`, before the next heartbeat."""
+    group = make_group("abc", evolve(CONFIG, heartbeat=0.25))
+    group.elect("a")
+    group.pass_time(group.nodes["a"].deadline - group.now + 0.01)
+    for tag in range(100, 106):
+        group.settle()
+        group.step("a", ReadRequested(tag))
+    ((_, chosen, _),) = group.mail
+    del group.nodes[chosen]
+
+    group.pass_time(CONFIG.commit_delay)
+
+    assert group.effects("a", Answer)[-1].tag == 105
+
+
+def test_a_follower_with_a_stalled_disk_is_not_chosen_again(make_group):
+    """It still answers heartbeats, but its log is behind."""
+    group = busy(make_group("abc", CONFIG))
+    group.now += CONFIG.commit_delay / 2
+    group.slow_disks = write(group)
+    write(group)
+    group.pass_time(CONFIG.commit_delay * 0.6)
+
+    assert write(group) == {"b", "c"} - group.slow_disks
+    assert len(group.applied["a"]) == 8
+
+
+@pytest.mark.parametrize("reads", [True, False])
+def test_a_follower_with_callers_is_not_deferred(make_group, reads):
+    """Its callers wait for the entries and for their commit."""
+    group = busy(make_group("abc", CONFIG))
+    (deferred,) = {"b", "c"} - write(group)
+
+    if reads:
+        group.step(deferred, ReadRequested(100))
+    else:
+        group.propose(deferred, b"y")
+    group.settle()
+
+    assert len(group.applied[deferred]) == 6
+    assert write(group) == {"b", "c"}
