@@ -21,9 +21,6 @@ CRASHES = Faults(
 PAUSES = Faults(timed=("pause", "partition", "transfer"), interval=0.5, delay=0.3, drift=0.1)
 """Leaders that sleep, and wake up believing that they lead."""
 
-PARTITIONS = Faults(timed=("partition",), interval=2.0)
-"""Leaders that are cut off, and left alone for long enough that others are elected."""
-
 PLAIN = Config(pre_vote=False, check_quorum=False)
 """Raft as in the paper: a leader that was cut off goes on believing that it leads."""
 

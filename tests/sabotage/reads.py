@@ -8,7 +8,7 @@ from quorum.core import election, forwarding, lease, membership, reads, thrift
 from quorum.core.majority import reached
 from quorum.core.raft import Raft
 from quorum.core.state import State
-from tests.sabotage.mixes import CHANGES, DRIFTING, LEASES, PARTITIONS, PLAIN
+from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
 from tests.sabotage.rows import Named, Orders, Seeds, broken
 
 STALE = "Read linearizability"
@@ -17,13 +17,13 @@ TESTS = "tests/quorum/core/test_reads.py::"
 LEASED = {"config": LEASES, "faults": DRIFTING, "steps": 800}
 
 
-@broken(Seeds(STALE, {"faults": PARTITIONS, "config": PLAIN}, first=20))
+@broken(Named(TESTS + "test_a_leader_that_was_replaced_answers_no_read"))
 def read_unconfirmed(patch):
     """A server answers reads without asking a majority whether it still leads."""
     patch.setattr(reads, "confirmed_round", lambda _: 10**9)
 
 
-@broken(Seeds(STALE, {"faults": PARTITIONS, "config": PLAIN}))
+@broken(Seeds(STALE, {"faults": DRIFTING, "config": PLAIN, "steps": 800}, first=10))
 def read_by_earlier_round(patch):
     """A reply to a round from before the read confirms it."""
     begin = reads._begin
@@ -62,9 +62,7 @@ def read_not_waited_for(patch):
     patch.setattr(reads, "answer", sabotaged)
 
 
-@broken(
-    Seeds(STALE + "|Liveness", {"faults": evolve(CHANGES, interval=1.0), "steps": 800}, first=130)
-)
+@broken(Named(TESTS + "test_learners_confirm_no_read"))
 def learners_confirm(patch):
     """Learners count when a leader asks whether it still leads."""
 
@@ -166,7 +164,7 @@ def restarted_voter_forgets_the_lease(patch):
 
 @broken(
     Seeds(
-        STALE,
+        STALE + "|Leader Lease",
         {
             **LEASED,
             "config": evolve(LEASES, lease_drift=0.0),

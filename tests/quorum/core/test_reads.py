@@ -278,3 +278,16 @@ def test_a_lease_read_needs_a_step_while_the_machine_is_behind(make_group):
     group.settle()
 
     assert group.nodes["a"].leased_index()[1] < group.now
+
+
+def test_learners_confirm_no_read(make_group):
+    """The other voters may have elected a new leader without them."""
+    group, members = make_group(""), Members(voters="abc", learners="de")
+    for name in members.everyone:
+        group.add(name, members)
+    group.elect("a")
+
+    group.step("a", ReadRequested(100))
+    group.settle(lambda _sender, to, _: to in "ade")
+
+    assert answers(group, "a") == []
