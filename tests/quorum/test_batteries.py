@@ -1,4 +1,4 @@
-"""What replicated objects do by themselves; the simulator has tried them on clusters."""
+"""Unit tests of the replicated data structures, without a cluster."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from quorum import Moment
 from quorum.batteries import Locks
 
 
-def test_locks_that_nobody_gave_back_are_cleared_away():
-    """Names of things that were once locked by who has died would pile up."""
+def test_expired_locks_are_deleted():
+    """Otherwise the locks of crashed holders would accumulate."""
     locks = Locks()
     assert (1, 0.0) == locks.acquire("a", "ann", 5.0, Moment(index=1, time=0.0))
     assert (2, 0.0) == locks.acquire("b", "bob", 5.0, Moment(index=2, time=1.0))

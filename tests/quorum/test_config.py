@@ -34,6 +34,6 @@ def test_help_describes_every_setting():
     ],
 )
 def test_an_invalid_setting_is_named(name, value):
-    """Before anything is started."""
+    """The error comes before anything is started."""
     with pytest.raises(ConfigError, match=name):
         evolve(Config(), **{name: value})

@@ -19,6 +19,6 @@ from quorum import Indeterminate, NotLeader, SessionExpired
     ],
 )
 def test_an_error_arrives_as_it_was(error):
-    """With its text, and what programs read."""
+    """Pickling keeps the message and the attributes."""
     arrived = pickle.loads(pickle.dumps(error))
     assert (type(error), str(error), vars(error)) == (type(arrived), str(arrived), vars(arrived))

@@ -8,7 +8,7 @@ import quorum
 
 
 def test_the_opening_example_runs_as_written(capsys):
-    """What a reader copies first must work."""
+    """The first example that a reader copies must work."""
     lines = (quorum.__doc__ or "").splitlines()
     example = textwrap.dedent(
         "\n".join(line for line in lines if line.startswith("    ") or not line)

@@ -1,4 +1,4 @@
-"""Tests of quorum.aio and quorum.blocking: servers for who does not use trio."""
+"""Tests of quorum.aio and quorum.blocking: servers for programs that do not use trio."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Counter(CommandMachine):
 
 
 def cluster():
-    """What three servers in one process are opened with."""
+    """Return the arguments for three servers in one process."""
     network, config = MemoryNetwork(), Config(heartbeat=0.02, election_timeout=0.15)
     return {
         name: {
@@ -72,7 +72,7 @@ def cluster():
 
 
 def test_threads_have_servers():
-    """With the names, results and errors that trio has."""
+    """The names, results and errors are the same as in trio."""
     settings = cluster()
     with ExitStack() as stack:
         servers = {
@@ -101,7 +101,7 @@ def test_threads_have_servers():
 
 
 def test_asyncio_has_servers():
-    """With the names, results and errors that trio has."""
+    """The names, results and errors are the same as in trio."""
 
     async def main():
         settings = cluster()
@@ -129,7 +129,7 @@ def test_asyncio_has_servers():
 
 
 def test_a_server_that_fails_cancels_its_block_in_asyncio():
-    """And raises why, as in trio."""
+    """The block raises the server's error, as in trio."""
 
     async def main():
         settings = cluster()["ann"]
@@ -169,7 +169,7 @@ class Office:
 
 
 def alone():
-    """What the only server of a cluster is opened with."""
+    """Return the arguments for a single-server cluster."""
     settings = cluster()["ann"]
     settings["storage"] = MemoryStorage(members=Members(voters=("ann",)))
     del settings["machine"]
@@ -177,7 +177,7 @@ def alone():
 
 
 def test_threads_have_replicated_objects():
-    """Their parts, and their news: nothing is missed by who gave up waiting for it."""
+    """Parts and watches work, and a watcher that timed out misses no change."""
     with blocking.open_replica(state=Office(), **alone()) as office:
         tally = office.part(lambda office: office.tally)
         totals = tally.watch(lambda tally: tally.total)
@@ -194,7 +194,7 @@ def test_threads_have_replicated_objects():
 
 
 def test_asyncio_has_replicated_objects():
-    """Their parts, and their news: nothing is missed by who gave up waiting for it."""
+    """Parts and watches work, and a watcher that timed out misses no change."""
 
     async def main():
         async with asyncio.timeout(PATIENCE), aio.open_replica(state=Office(), **alone()) as office:
@@ -289,8 +289,8 @@ def test_ctrl_c_ends_asyncio():
     assert expected == run_program(text, interrupt=True)
 
 
-def test_the_interpreter_ends_what_nobody_left():
-    """So that a server is stopped, and not cut off; before it, what needs it to be left."""
+def test_open_context_managers_exit_with_the_interpreter():
+    """Context managers exit in order at interpreter shutdown, so the server stops cleanly."""
     text = """
         @contextlib.asynccontextmanager
         async def guest(server):
@@ -343,8 +343,8 @@ def test_a_server_lasts_as_long_as_anything_that_was_opened_with_it():
     assert (expected, [], 0) == run_program(text)
 
 
-def test_a_process_that_was_forked_is_told():
-    """And may have servers of its own; the other goes on."""
+def test_calls_in_a_forked_process_raise():
+    """The child can open its own servers, and the parent continues."""
     text = """
         with blocking.open_server(**settings()) as server:
             server.wait_leader()

@@ -48,6 +48,6 @@ def test_a_server_is_ready_with_a_leader_and_nearly_all_entries(healthy):
     ],
 )
 def test_a_server_that_is_not_ready_says_why(healthy, change, why):
-    """In words for the person who looks at the load balancer."""
+    """The reason is a human-readable sentence."""
     readiness = check(evolve(healthy, **change))
     assert (False, why) == (readiness.ready, readiness.why)

@@ -40,7 +40,7 @@ def content(directory: Path) -> dict[str, bytes]:
 def test_a_sound_directory_is_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Segments, snapshots, hard state and the log are told, and nothing is changed."""
+    """Segments, snapshots, hard state and the log are printed, and nothing is changed."""
     before = content(directory)
 
     assert main([str(directory), "--records"]) == 0
@@ -56,7 +56,7 @@ def test_a_sound_directory_is_described(
 
 
 def test_damage_is_described(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """The first damage is told with its file and place, and the status says so."""
+    """The output names the file and offset of the damage, and the exit status shows it."""
     path = directory / "journal-0000000001"
     data = bytearray(path.read_bytes())
     first = read_record(bytes(data), 0)
@@ -69,7 +69,7 @@ def test_damage_is_described(directory: Path, capsys: pytest.CaptureFixture[str]
 
 
 def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """What was never acknowledged is told, and a server can start."""
+    """The torn write is reported, and a server can start."""
     path = directory / "journal-0000000001"
     data = bytearray(path.read_bytes())
     end = len(data.rstrip(b"\0"))
@@ -126,7 +126,9 @@ def test_a_server_that_tidies_up_meanwhile_is_no_damage(
     assert main([str(directory)]) == 0
 
 
-def test_a_place_that_is_none_is_told(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unreadable_directory_is_reported(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A directory that cannot be read gives a sentence, not a traceback."""
     assert main([str(tmp_path / "nowhere")]) == 2
     assert "cannot be read" in capsys.readouterr().out

@@ -1,4 +1,4 @@
-"""quorum.metrics: what Prometheus is told of the servers of a process."""
+"""Tests of quorum.metrics: the Prometheus metrics of a process's servers."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_servers_expose_what_they_know_and_have_done(autojump_clock, clust
 
 
 def test_servers_of_threads_and_asyncio_are_exposed_as_well():
-    """By whoever has only the server that these made."""
+    """The wrappers of `quorum.aio` and `quorum.blocking` can be exported directly."""
     registry, members = CollectorRegistry(), Members(voters=("ann",))
     links = MemoryNetwork().link("ann")
     opening = open_replica("ann", Counter(), storage=MemoryStorage(members=members), links=links)
@@ -90,7 +90,7 @@ async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):
 
 
 def test_every_counter_has_a_help_and_every_name_is_documented():
-    """Whoever adds one says what it means."""
+    """Each new counter needs a description."""
     assert list(COUNTERS) == [field.name for field in attrs.fields(Counters)]
     text = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
     names = (*GAUGES, *(f"{name}_total" for name in COUNTERS), "role", "match_index", "voters")

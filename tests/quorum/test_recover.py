@@ -28,7 +28,7 @@ def open_files(directory: Path) -> JournalFiles:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A survivor's: entries 1 to 4, of which nobody knows which were committed."""
+    """A survivor's directory with entries 1 to 4, whose commit status is unknown."""
     place = tmp_path / "data"
     files = open_files(place)
     files.load()
@@ -102,10 +102,10 @@ def test_a_log_that_is_all_snapshot_is_recovered(tmp_path: Path) -> None:
     assert (mark, (5,), (40,)) == (found.mark, (found.entries.first,), found.entries.stamps)
 
 
-def test_the_newest_configuration_in_the_log_is_told(
+def test_the_newest_configuration_in_the_log_is_printed(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Also one that was under way; it is over by the recovery."""
+    """This includes a joint configuration, which the recovery replaces."""
     joint = Members(("n1", "n4"), outgoing=OLD.voters, learners=("n5",))
     files = open_files(directory)
     files.load()
@@ -134,7 +134,7 @@ def test_a_directory_in_use_is_refused(directory: Path, capsys: pytest.CaptureFi
 def test_members_without_the_survivor_are_refused(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Nobody else has the data."""
+    """Only the survivor has the data."""
     before = content(directory)
     assert main([str(directory), "--members", "n4,n5", "--yes"]) == 1
     assert "belongs to 'n1'" in capsys.readouterr().out
@@ -144,7 +144,7 @@ def test_members_without_the_survivor_are_refused(
 def test_an_older_copy_is_not_overwritten(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Whoever recovers twice decides about the first copy."""
+    """Before a second recovery the operator must move the first backup."""
     assert main([str(directory), "--members", "n1", "--yes"]) == 0
     before = content(directory)
     assert main([str(directory), "--members", "n1", "--yes"]) == 1
@@ -152,8 +152,10 @@ def test_an_older_copy_is_not_overwritten(
     assert before == content(directory)
 
 
-def test_half_a_copy_is_none(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The disk was full: when there is room the recovery goes on, and has its copy."""
+def test_an_incomplete_backup_is_discarded(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a full disk, a second attempt makes a complete backup."""
     before = content(directory)
 
     def copy_some(source: Path, target: Path) -> None:
@@ -192,10 +194,10 @@ def test_what_is_no_data_directory_is_refused(
 
 
 @pytest.mark.parametrize("members", ["", "n1,", "n1=", "n1=host", "n1=:1", "n1,n1"])
-def test_members_that_make_no_sense_are_a_mistake(
+def test_invalid_members_are_a_usage_error(
     directory: Path, members: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Told before anything is looked at."""
+    """The error comes before the directory is read."""
     with pytest.raises(SystemExit, match="2"):
         main([str(directory), "--members", members])
     assert "--members" in capsys.readouterr().err

@@ -115,7 +115,7 @@ def test_the_directory_is_set_aside(
 def test_a_sound_directory_is_left_alone(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Nobody should lose a good disk to a command typed in haste."""
+    """A mistyped command must not discard an intact directory."""
     before = content(directory)
     assert main([str(directory), "--yes"]) == 1
     assert "nothing is wrong" in capsys.readouterr().out

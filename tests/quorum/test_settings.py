@@ -65,13 +65,13 @@ def test_the_environment_goes_before_the_file(file, monkeypatch):
 
 
 def test_the_seed_of_a_simulation_is_no_setting(file, monkeypatch):
-    """Who repeats one has it in the environment of the application, too."""
+    """Repeating a simulation puts the seed into the application's environment too."""
     monkeypatch.setenv(SEED, "1")
     assert SETTINGS == load_settings(file, environment="QUORUM_")
 
 
 def test_parts_are_for_a_founder_or_for_one_that_is_added_later(tmp_path):
-    """Who is not among the founders must say where it listens, and founds nothing."""
+    """A server outside the bootstrap members needs `listen`, and bootstraps nothing."""
     founder = evolve(SETTINGS, directory=tmp_path)
     assert {"storage", "links", "config"} == founder.parts().keys()
     assert founder.raft is founder.parts()["config"]
@@ -126,7 +126,7 @@ async def test_a_founder_knows_where_the_others_are(tmp_path):
         ("[fd00::2]:8300", "10.0.0.1:8300", r"members.n1 and members.n2 are both 10.0.0.1:8300"),
     ],
 )
-def test_what_makes_no_sense_is_one_clear_error(file, before, after, text):
+def test_an_invalid_setting_gives_one_clear_error(file, before, after, text):
     """It names the file, the setting, and what is allowed."""
     file.write_text(FILE.replace(before, after, 1))
     with pytest.raises(ConfigError, match=text):

@@ -242,7 +242,7 @@ def campaigns_once(patch):
     patch.setattr(election, "election_timeout", sabotaged)
 
 
-@broken(Named("tests/quorum/core/test_replication.py::test_a_leader_of_the_past_learns_the_term"))
+@broken(Named("tests/quorum/core/test_replication.py::test_a_stale_leader_learns_the_newer_term"))
 def old_leader_not_corrected(patch):
     """Messages of older terms get no reply, so a server with a higher term never rejoins."""
     correct = Raft._reject_stale
@@ -268,7 +268,7 @@ def question_puts_election_off(patch):
     patch.setattr(election, "on_request_vote", sabotaged)
 
 
-@broken(Named(TESTS + "test_whoever_hears_a_leader_does_not_elect_another"))
+@broken(Named(TESTS + "test_a_follower_with_a_leader_does_not_elect_another"))
 def living_leader_ignored(patch):
     """Follows any candidate, though a leader is alive: removed servers disturb the others."""
     patch.setattr(election, "_has_leader", lambda _: False)

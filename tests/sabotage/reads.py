@@ -116,7 +116,7 @@ def lease_for_ever(patch):
     patch.setattr(reads, "holds_lease", lambda state: state.commit >= state.term_start)
 
 
-@broken(Named("tests/quorum/core/test_lease.py::test_a_lease_ends_in_time_when_nobody_answers"))
+@broken(Named("tests/quorum/core/test_lease.py::test_a_lease_expires_without_replies"))
 def lease_of_two_timeouts(patch):
     """A server trusts its lease for longer than its followers ignore candidates."""
     end = lease.lease_end

@@ -45,7 +45,7 @@ async def apps(nursery, network) -> list[Replica[App]]:
 
 
 async def test_a_lock_lets_one_in_at_a_time(apps: list[Replica[App]], network, autojump_clock):
-    """While servers are cut off again and again; tokens rise, and losers are told in time."""
+    """Under repeated partitions, fencing tokens increase and lost leases are reported in time."""
     inside: list[str] = []
     tokens: list[int] = []
     lost = []
@@ -80,7 +80,7 @@ async def test_a_lock_lets_one_in_at_a_time(apps: list[Replica[App]], network, a
 async def test_a_holder_that_dies_keeps_the_lock_for_its_lease(
     apps: list[Replica[App]], network, autojump_clock
 ):
-    """And no longer: the one who waits has it some seconds later, with a higher token."""
+    """A waiter acquires the lock when the lease expires, with a higher token."""
     ann, bob, _ = (app.part(lambda app: app.lock) for app in apps)
     await ann.read(Lock.is_free)
     began = trio.current_time()
@@ -92,8 +92,8 @@ async def test_a_holder_that_dies_keeps_the_lock_for_its_lease(
     assert await ann.read(Lock.is_free)
 
 
-async def test_locks_by_name_are_locks_of_their_own(apps: list[Replica[App]], autojump_clock):
-    """They need not be known before, and leave nothing behind."""
+async def test_named_locks_are_independent(apps: list[Replica[App]], autojump_clock):
+    """Named locks are created on demand and deleted on release."""
     ann, bob, _ = (app.part(lambda app: app.locks) for app in apps)
     async with hold(ann, name="pump"), hold(bob, name="valve"):
         assert {"pump", "valve"} == await ann.read(lambda locks: set(locks.held))
@@ -106,7 +106,7 @@ async def test_locks_by_name_are_locks_of_their_own(apps: list[Replica[App]], au
 
 
 async def test_an_error_in_the_block_gives_the_lock_back(apps: list[Replica[App]], autojump_clock):
-    """And comes out as it is."""
+    """The lock is released, and the error propagates unchanged."""
     lock = apps[0].part(lambda app: app.lock)
     with pytest.raises(KeyError):
         async with hold(lock):
@@ -163,14 +163,14 @@ async def test_workers_share_a_queue(apps: list[Replica[App]], autojump_clock):
 
 
 async def test_what_was_put_can_be_taken(apps: list[Replica[App]], autojump_clock):
-    """However large it is: with a result that had no room its item would be lost."""
+    """The result limit is large enough to return any item that could be stored."""
     jobs, job = apps[0].part(lambda app: app.jobs), "x" * 1_000_000
     await jobs.do(Queue.put, job)
     assert [job] == await jobs.do(Queue.take)
 
 
 async def test_a_setting_is_watched(apps: list[Replica[App]], autojump_clock):
-    """News arrive at every server; None is there first."""
+    """Every server sees the initial None, and then each change."""
     here, there = (app.part(lambda app: app.limit) for app in apps[:2])
     news = there.watch(Value.get)
     assert await anext(news) is None

@@ -59,7 +59,7 @@ def test_bytes_are_as_documented() -> None:
 
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_raise_value_error_only(data: bytes) -> None:
-    """Bytes that nobody packed are refused with ValueError, or happen to be a run."""
+    """Random bytes either decode to a run or raise ValueError."""
     try:
         entries = unpack(data)
     except ValueError:
@@ -132,8 +132,8 @@ def test_numbers_that_do_not_fit_are_refused() -> None:
         pack(Entries(1, (-1,), (0,), b"\x00", (b"",)))
 
 
-def test_a_mark_comes_back() -> None:
-    """A snapshot's mark survives the way, its configuration included."""
+def test_a_mark_round_trips() -> None:
+    """A snapshot's mark survives a round trip, including its configuration."""
     members = Members(("a", "b"), ("a", "c"), ("d",), (("a", "host:1"),))
     mark = SnapshotMark(5, 2, 1_700_000_000_000, members, 3)
 
@@ -149,12 +149,12 @@ def test_arbitrary_marks_raise_value_error_only(data: bytes) -> None:
 
 @pytest.mark.parametrize("mark", [SnapshotMark(-1), SnapshotMark(members=Members(("x" * 70_000,)))])
 def test_a_mark_that_does_not_fit_is_refused(mark: SnapshotMark) -> None:
-    """What could not be read back is not packed."""
+    """A mark that could not be decoded is not encoded."""
     with pytest.raises(ValueError):
         pack_mark(mark)
 
 
 def test_deep_nesting_is_refused() -> None:
-    """A configuration nested beyond the interpreter's patience is a ValueError too."""
+    """A configuration nested beyond the recursion limit is a ValueError too."""
     with pytest.raises(ValueError):
         unpack_members(b"[" * 60_000)

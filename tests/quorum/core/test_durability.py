@@ -1,4 +1,4 @@
-"""What waits for the disk."""
+"""Tests of quorum.core.durability: messages wait until their state is durable."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_truncation_takes_back_what_was_durable():
 
 
 def test_the_oldest_write_tells_how_long_the_disk_is_stalled():
-    """Nothing under way is infinitely fresh."""
+    """Without a pending write the disk never counts as stalled."""
     gate = DurabilityGate(durable=0)
     assert float("inf") == gate.stalled_since()
     first = gate.issue(1, 10.0, hard=False)

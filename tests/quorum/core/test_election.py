@@ -1,4 +1,4 @@
-"""Elections: promises kept, elections not disturbed."""
+"""Tests of leader election, PreVote and leader stickiness."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def ask(term: int, *, index: int = 0, last_term: int = 0, **kind) -> RequestVote
 
 
 def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term():
-    """Crash before the write and nobody has heard the promise; after it, it is kept."""
+    """A crash before the write reveals no vote, and a crash after it keeps the vote."""
     voter = make()
 
     effects = voter.step([Received("b", ask(3))], now=0.1)
@@ -131,7 +131,7 @@ def test_a_question_before_the_vote_changes_nothing():
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-def test_whoever_hears_a_leader_does_not_elect_another(pre_vote):
+def test_a_follower_with_a_leader_does_not_elect_another(pre_vote):
     """Within the least election timeout of hearing a leader, candidates are ignored (§6)."""
     follower = make()
     heartbeat = AppendEntries(1, 0, 0, 0, 1, Entries(1))
@@ -185,7 +185,7 @@ def test_a_server_that_was_cut_off_does_not_disturb_when_it_returns(make_group):
     assert term == group.nodes["b"].statistics().term
 
 
-def test_repeated_and_late_votes_elect_nobody():
+def test_duplicate_and_late_votes_elect_no_leader():
     """Votes are counted by voter and in their own ballot only."""
     candidate = make(pre_vote=False)
     (write,) = persists(candidate.step([], now=candidate.deadline))
@@ -200,7 +200,7 @@ def test_repeated_and_late_votes_elect_nobody():
 
 
 def test_a_candidate_counts_its_own_vote_only_when_it_is_durable():
-    """Five servers, two others said yes: the third voice is our disk's."""
+    """With two of five votes from peers, the candidate wins only after its own write."""
     five = Recovered(mark=SnapshotMark(members=Members(voters=tuple("abcde"))))
     config = Config(pre_vote=False)
     candidate = Raft("a", five, config, now=0.0, random=random.Random(1))
@@ -215,7 +215,7 @@ def test_a_candidate_counts_its_own_vote_only_when_it_is_durable():
 
 
 def test_a_lone_server_leads_when_its_vote_is_durable(make_group):
-    """No peers to ask, but a disk to wait for."""
+    """A single server needs no other votes, but must wait for its disk."""
     group = make_group("a")
     group.slow_disks.add("a")
     group.pass_time(2.0)
@@ -253,7 +253,7 @@ def test_a_server_behind_in_term_and_one_behind_in_log_still_elect_a_leader(make
 
 
 def test_a_leader_without_contact_to_a_majority_steps_down(make_group):
-    """CheckQuorum (thesis 6.2): a cut-off leader must not go on refusing the truth."""
+    """CheckQuorum (thesis 6.2) makes a partitioned leader step down."""
     group = make_group()
     group.elect("a")
 
@@ -264,7 +264,7 @@ def test_a_leader_without_contact_to_a_majority_steps_down(make_group):
 
 
 def test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign(make_group):
-    """A stalled disk is not leadership; the others elect one of theirs."""
+    """The other servers elect a new leader."""
     group = make_group()
     group.elect("a")
     group.slow_disks.add("a")
@@ -277,7 +277,7 @@ def test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign(make_group)
 
 
 def test_learners_and_strangers_do_not_campaign():
-    """Only voters may lead; who waits to be added waits."""
+    """Only voters start elections."""
     learner = Members(voters=("b",), learners=("a",))
     for members in (learner, Members()):
         recovered = Recovered(mark=SnapshotMark(members=members))
@@ -301,7 +301,7 @@ def test_timeout_now_of_another_term_or_sender_is_ignored(make_group):
 
 
 def test_the_same_events_give_the_same_effects():
-    """Deterministic, byte for byte: equal seeds, equal stories."""
+    """Equal seeds and events give identical effects."""
     stories = []
     for _ in range(2):
         server = make()
@@ -342,7 +342,7 @@ def test_a_server_of_higher_priority_is_elected_first():
 
 
 def test_a_server_that_may_not_campaign_still_forgets_a_silent_leader(make_group):
-    """Removed from the cluster it hears nothing more; whoever asks there must not wait for it."""
+    """A removed server gets no more heartbeats, so its callers must not wait for that leader."""
     group = make_group()
     group.elect("a")
     group.add("d", Members())

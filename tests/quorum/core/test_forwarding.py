@@ -22,7 +22,7 @@ def of(group, name, kind, tag):
 
 
 def test_a_proposal_at_a_follower_gets_a_place_in_the_leaders_log(make_group):
-    """Admitted there, and applied everywhere, at the index that the caller is told."""
+    """The command is applied on every server, at the index that the caller received."""
     group = passing_on(make_group)
     term = group.nodes["b"].statistics().term
 
@@ -36,7 +36,7 @@ def test_a_proposal_at_a_follower_gets_a_place_in_the_leaders_log(make_group):
 
 
 def test_the_answer_comes_before_the_entries(make_group):
-    """So that the caller is there when they are applied."""
+    """The caller learns its index before the entry is applied."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))
 
@@ -46,16 +46,16 @@ def test_the_answer_comes_before_the_entries(make_group):
     assert ForwardReply is to_a[0]
 
 
-def test_without_the_option_the_caller_is_told_whom_to_ask(make_group):
-    """The default: nothing was written."""
+def test_without_forwarding_the_refusal_names_the_leader(make_group):
+    """By default a follower refuses the proposal and names the leader."""
     group = make_group()
     group.elect("b")
 
     assert [Refuse(101, Refusal.NOT_LEADER, "b")] == group.step("a", Proposed(101, (b"x",)))
 
 
-def test_without_a_leader_there_is_nobody_to_pass_it_on_to(make_group):
-    """Refused at once; nothing was written."""
+def test_without_a_leader_nothing_is_forwarded(make_group):
+    """The proposal is refused immediately, and nothing is written."""
     group = make_group(config=FORWARDING)
 
     effects = group.step("a", Proposed(101, (b"x",)))
@@ -64,7 +64,7 @@ def test_without_a_leader_there_is_nobody_to_pass_it_on_to(make_group):
 
 
 def test_a_leader_that_cannot_take_it_says_so(make_group):
-    """While leadership moves, say: refused, and not written."""
+    """During a leadership transfer the forwarded proposal is refused and not written."""
     group = passing_on(make_group)
     group.step("b", TransferRequested(55, "c"))
     group.mail.clear()
@@ -77,7 +77,7 @@ def test_a_leader_that_cannot_take_it_says_so(make_group):
 
 
 def test_a_question_without_an_answer_has_an_unknown_outcome(make_group):
-    """The entry may be in the leader's log: the caller is told that nobody knows."""
+    """The entry may be in the leader's log, so the outcome is reported as unknown."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))
 
@@ -88,7 +88,7 @@ def test_a_question_without_an_answer_has_an_unknown_outcome(make_group):
 
 
 def test_an_answer_that_comes_after_the_entries_is_unknown_too(make_group):
-    """They were applied while nobody watched for them."""
+    """The entries were applied before the follower knew their index."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))
     group.deliver()
@@ -117,7 +117,7 @@ def test_a_message_that_comes_twice_is_appended_once(make_group):
 
 
 def test_a_change_of_leader_settles_what_was_passed_on(make_group):
-    """Nobody hangs on a leader that is gone."""
+    """No caller keeps waiting for a former leader."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))
     group.mail.clear()

@@ -79,7 +79,7 @@ def test_commands_are_refused_until_the_bootstrap_is_committed(make_group):
 
 
 def test_a_server_with_an_empty_disk_rejoins_under_its_name(group):
-    """It gets everything, its new disk counts, and nobody else is disturbed."""
+    """It receives the whole log and its new disk counts, without disrupting the others."""
     group.propose("a", b"x")
     group.settle()
     term = group.nodes["a"].statistics().term

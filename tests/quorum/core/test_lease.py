@@ -26,7 +26,7 @@ def read(group, name, tag):
 
 
 def leased(make_group):
-    """A leader that has just heard from everybody."""
+    """A leader that all followers have just answered."""
     group = make_group(config=LEASES)
     group.elect("a")
     group.pass_time(0.2)
@@ -40,8 +40,8 @@ def test_a_read_under_a_lease_needs_no_messages(make_group):
     assert [101] == read(group, "a", 101)
 
 
-def test_a_lease_ends_in_time_when_nobody_answers(make_group):
-    """By the leader's clock, shortened by the bound on drift; then a round is needed again."""
+def test_a_lease_expires_without_replies(make_group):
+    """The lease is shortened by the drift bound. After it, reads need a round again."""
     group = leased(make_group)
     group.pass_time(LASTS - 0.06, lambda _s, to, _m: to != "a")
     assert [101] == read(group, "a", 101)
@@ -52,7 +52,7 @@ def test_a_lease_ends_in_time_when_nobody_answers(make_group):
 
 
 def test_a_lease_counts_from_when_the_round_was_sent(make_group):
-    """Not from when the answers came: the voters' timers ran meanwhile."""
+    """The voters' election timers already run while their replies are in transit."""
     group = leased(make_group)
     group.pass_time(0.4, lambda _s, to, _m: to != "a")
     group.step("a")
@@ -89,7 +89,7 @@ def test_a_lease_is_given_away_before_leadership_is(make_group):
 
 
 def test_a_restarted_voter_keeps_the_promise_of_its_earlier_life():
-    """It cannot know whether it granted a lease, so it votes for nobody for a while."""
+    """It cannot know whether it granted a lease, so it refuses votes for an election timeout."""
     members = Members(voters=("a", "b", "c"))
     recovered = Recovered(mark=SnapshotMark(members=members))
     server = Raft("a", recovered, LEASES, now=10.0, random=random.Random(1))

@@ -131,7 +131,7 @@ def test_the_version_of_the_machine_is_a_function_of_the_log(run):
 
 
 def test_a_snapshot_from_the_leader_replaces_configurations_that_were_never_committed():
-    """Even newer-looking ones: the snapshot's is what the cluster agreed on."""
+    """The snapshot's configuration wins even over uncommitted ones with higher indexes."""
     log = Log(SnapshotMark(members=Members(voters=("a",))), Entries(1), 0)
     log.append(configuration(1, 1, "x", "y"))
 

@@ -51,7 +51,7 @@ def test_an_election_is_lost_exactly_when_no_further_vote_can_win_it(members, vo
     assert lost(members, votes) == (not won(members, hopeful))
 
 
-def test_nobody_decides_without_voters():
+def test_there_is_no_majority_without_voters():
     """A server that waits to be added can win nothing and commit nothing."""
     assert not won(Members(), {"a": True})
     assert reached(Members(), {"a": 7}, 0) == 0

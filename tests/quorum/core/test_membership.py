@@ -26,7 +26,7 @@ def join(group, *names):
 
 @pytest.mark.parametrize("target", ["abcd", "ab", "ade", "def", "a"])
 def test_any_set_of_voters_can_follow_any_other(make_group, target):
-    """Through the joint configuration, which is left by itself."""
+    """The change goes through a joint configuration, which ends automatically."""
     group = make_group()
     group.elect("a")
     group.propose("a", b"before")
@@ -47,7 +47,7 @@ def test_any_set_of_voters_can_follow_any_other(make_group, target):
 
 
 def test_a_configuration_is_in_force_as_soon_as_it_is_appended(make_group):
-    """Joint at once, at the leader and at whoever stored it."""
+    """The joint configuration is active on every server that has appended it."""
     group = make_group()
     group.elect("a")
     join(group, "d")
@@ -73,7 +73,7 @@ def test_while_joint_both_majorities_decide(make_group):
 
 
 def test_a_truncated_configuration_is_rolled_back(make_group):
-    """The new leader's log decides; nobody keeps what was never committed."""
+    """The new leader's log decides, so no server keeps the uncommitted configuration."""
     group = make_group()
     group.elect("a")
     join(group, "x")
@@ -88,7 +88,7 @@ def test_a_truncated_configuration_is_rolled_back(make_group):
 
 
 def test_a_crash_of_the_leader_does_not_strand_the_joint_configuration(make_group):
-    """Whoever leads next leaves it."""
+    """The next leader completes the change."""
     group = make_group()
     group.elect("a")
     join(group, "d")
@@ -152,7 +152,7 @@ def test_a_cluster_without_voters_is_refused(make_group):
 
 
 def test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down(make_group):
-    """Not earlier, and not counting itself (§6)."""
+    """The leader does not count itself meanwhile (§6)."""
     group = make_group()
     group.elect("a")
 
@@ -167,7 +167,7 @@ def test_a_removed_leader_leads_until_the_change_is_committed_then_steps_down(ma
 
 
 def test_a_removed_server_does_not_disturb(make_group):
-    """It hears nothing any more, asks, and is not answered with a term."""
+    """The removed server requests votes, but changes no other server's term."""
     group = make_group()
     group.elect("a")
     change(group, "a", "ab")
@@ -198,7 +198,7 @@ def test_learners_get_the_log_and_have_no_say(make_group):
 
 
 def test_leadership_moves_on_request(make_group):
-    """The successor has everything before it is told; the request is answered."""
+    """The target has the whole log before it receives TimeoutNow, and the request is answered."""
     group = make_group()
     group.elect("a")
     group.propose("a", b"x")
@@ -279,7 +279,7 @@ def test_a_demoted_voter_that_alone_has_the_demotion_may_still_be_elected(make_g
 
 
 def test_a_joining_learner_becomes_a_voter_when_it_has_caught_up(make_group):
-    """Learner first, promoted by the leader, through a joint configuration."""
+    """The leader promotes the learner through a joint configuration."""
     group = make_group()
     group.elect("a")
     for k in range(50):

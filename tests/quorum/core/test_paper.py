@@ -1,4 +1,4 @@
-"""Figure 2 and what stands round it, sentence by sentence: state and events in, effects out.
+"""Tests of Figure 2 and the related rules, sentence by sentence.
 
 Each docstring quotes the sentence of the paper (or thesis) that the test is about. The server under
 test is `a`, of the cluster a, b, c; its disk and its machine answer when the test says so.
@@ -38,7 +38,7 @@ def log(*terms, first=1):
 
 
 class Server:
-    """One core, a clock that the test moves, and a disk that syncs when told."""
+    """One core, a clock that the test moves, and a disk that syncs on request."""
 
     def __init__(self, *, term=0, vote=None, entries=None, config=PLAIN, members=ABC):
         recovered = Recovered(term, vote, SnapshotMark(members=members), entries or Entries(1))
@@ -85,7 +85,7 @@ class Server:
 
 
 def sent(effects, kind=object):
-    """Who is sent what, in order."""
+    """Return the receivers and messages, in order."""
     return [(e.to, e.message) for e in effects if isinstance(e, Send) and type(e.message) is kind]
 
 
@@ -177,7 +177,7 @@ def test_up_to_date_means_later_term_then_longer_log(last_index, last_term, gran
     assert [("b", VoteReply(4, granted))] == sent(effects, VoteReply)
 
 
-def test_a_vote_is_durable_before_it_is_said():
+def test_a_vote_is_durable_before_it_is_sent():
     """Figure 2: "Persistent state [...] (updated on stable storage before responding to RPCs)"."""
     server = Server()
 
@@ -310,7 +310,7 @@ def test_a_candidate_that_does_not_win_tries_again():
 # AppendEntries
 
 
-def test_a_leader_of_the_past_is_refused():
+def test_a_leader_of_an_older_term_is_refused():
     """Figure 2: "Reply false if term < currentTerm (§5.1)"."""
     server = Server(term=5, entries=log(1))
 
@@ -404,7 +404,7 @@ def test_a_new_leader_says_so_at_once_with_an_entry_of_its_own():
         assert [(2, 2, Kind.NOOP)] == [(e.index, e.term, e.kind) for e in message.entries]
 
 
-def test_a_leader_repeats_itself_while_idle():
+def test_an_idle_leader_sends_heartbeats():
     """Figure 2: "... repeat during idle periods to prevent election timeouts (§5.2)"."""
     server = Server()
     server.lead()
@@ -527,7 +527,7 @@ def test_a_new_leader_answers_reads_after_it_has_committed_in_its_term():
     assert [Answer(7, 1)] == [e for e in effects if isinstance(e, Answer)]
 
 
-def test_who_does_not_lead_sends_the_client_to_who_does():
+def test_a_follower_redirects_the_client_to_the_leader():
     """§8.
 
     "that server will reject the client's request and supply information about the most recent
@@ -556,7 +556,7 @@ def test_a_candidate_asks_before_it_increments_its_term():
     assert (5, Role.CANDIDATE) == (server.term, server.role)
 
 
-def test_who_hears_a_leader_ignores_candidates():
+def test_a_follower_with_a_leader_ignores_candidates():
     """§6.
 
     "if a server receives a RequestVote RPC within the minimum election timeout of hearing from

@@ -1,4 +1,4 @@
-"""One follower in the leader's eyes."""
+"""Tests of the leader's replication state for one follower."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from quorum.core.progress import Mode, Progress
 
 @given(st.lists(st.integers(0, 20), max_size=30))
 def test_match_never_falls_and_next_stays_ahead_of_it(replies):
-    """Whatever order answers come in, repeated or late."""
+    """The invariant holds for reordered, duplicate and late replies."""
     progress = Progress(next=10, since=0, contact=0.0)
     highest = 0
     for match in replies:
@@ -46,7 +46,7 @@ def test_replicating_sends_ahead_up_to_the_window():
 
 
 def test_a_snapshot_that_arrived_is_known_by_any_answer_that_shows_it():
-    """The word that it was sent may get lost."""
+    """The transfer's receipt may get lost."""
     progress = Progress(next=5, since=0, contact=0.0)
     progress.await_snapshot(100)
     progress.matched(99)

@@ -1,4 +1,4 @@
-"""The one door: a batch in, a batch out."""
+"""Tests of `Raft.step`: a batch of events in, a batch of effects out."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def lead(server: Raft) -> list[Effect]:
     return story
 
 
-def test_events_are_heard_before_the_clock_is_looked_at():
-    """A server that was asleep hears the leader's messages first, and does not campaign."""
+def test_events_are_handled_before_timers():
+    """A paused server handles the leader's messages first, and does not campaign."""
     three = Recovered(mark=SnapshotMark(members=Members(voters=("a", "b", "c"))))
     server = Raft("a", three, Config(), now=0.0, random=random.Random(1))
     heartbeat = Received("b", AppendEntries(1, 0, 0, 0, 1, Entries(1)))
@@ -75,7 +75,7 @@ def test_a_step_writes_once_whatever_came_in():
 
 
 def test_the_machine_is_never_flooded(run):
-    """What is handed out and not reported as applied stays within a limit."""
+    """The number of entries that wait to be applied stays within a limit."""
     server = alone(run(1, 0, *[b""] * (APPLY_AHEAD_MAX + 500)))
     (first,) = [e for e in lead_without_applying(server) if isinstance(e, Apply)]
     assert APPLY_AHEAD_MAX == len(first.entries)

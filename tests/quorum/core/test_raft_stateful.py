@@ -1,7 +1,7 @@
-"""Three cores under hypothesis' own hand: deliver, drop, repeat, sync, crash, time out, propose.
+"""Hypothesis drives three cores: deliver, drop, duplicate, sync, crash, time out, propose.
 
 The simulator draws from a generator; here hypothesis chooses every single step, and shrinks what it
-finds to a story of a few lines. The observer and its promises are the simulator's.
+finds to a few lines. The observer and its invariants are the simulator's.
 """
 
 from __future__ import annotations
@@ -97,13 +97,13 @@ class Cluster(RuleBasedStateMachine):
 
     @initialize(name=names)
     def begin(self, name):
-        """Somebody leads, and has committed the entry that opens its term."""
+        """Elect a leader, and commit its no-op entry."""
         self.elect(name, 60)
 
     @rule(name=names, limit=st.integers(5, 40))
     def elect(self, name, limit):
         """A timer runs out in a spell that may be healthy for long enough to elect."""
-        for other in NAMES:  # whoever hears a leader ignores candidates: all wait that long
+        for other in NAMES:  # leader stickiness must expire on all servers
             self.now = max(self.now, self.cores[other].deadline)
         self.step(name)
         self.deliver_in_order(limit)
@@ -163,7 +163,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(name=names, count=st.integers(1, 3))
     def propose(self, name, count):
-        """A client proposes to anybody."""
+        """A client proposes at any server."""
         commands = tuple(b"%d.%d" % (self.tag, k) for k in range(count))
         self.request(name, lambda tag: Proposed(tag, commands))
 
@@ -174,7 +174,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(name=names, to=names)
     def transfer(self, name, to):
-        """An operator wants somebody else to lead."""
+        """An operator transfers leadership."""
         self.request(name, lambda tag: TransferRequested(tag, to))
 
     @rule(name=names, voters=st.sets(names, min_size=1))
@@ -185,7 +185,7 @@ class Cluster(RuleBasedStateMachine):
 
     @invariant()
     def logs_are_sound(self):
-        """What the log asserts of itself."""
+        """The log's own assertions hold."""
         for core in self.cores.values():
             core._state.log.check()
 

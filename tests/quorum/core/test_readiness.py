@@ -39,7 +39,7 @@ def test_a_restarted_cluster_has_caught_up_only_after_an_election(make_group):
 
 
 def test_the_voters_that_do_not_answer_are_known(make_group):
-    """To a leader, and to a server that looks for one."""
+    """Both a leader and a server without a leader report them."""
     group = make_group()
     group.elect("a")
     group.pass_time(0.1)

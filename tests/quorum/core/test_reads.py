@@ -118,7 +118,7 @@ def test_a_read_waits_until_the_machine_has_caught_up(make_group):
 
 
 def test_a_follower_asks_the_leader_once_for_all_its_readers(make_group):
-    """And answers them when its own machine is there."""
+    """The follower answers the reads when it has applied the read index."""
     group = make_group()
     group.elect("b")
     group.propose("b", b"x")
@@ -156,7 +156,7 @@ def test_an_answer_to_a_question_of_an_earlier_life_answers_nothing(make_group):
 
 
 def test_a_question_that_got_lost_is_refused_in_time(make_group):
-    """Nobody hangs: after an election timeout the reader may try again."""
+    """After an election timeout the read is refused, so that the caller can retry."""
     group = make_group()
     group.elect("b")
     group.step("a", ReadRequested(1))
@@ -167,7 +167,7 @@ def test_a_question_that_got_lost_is_refused_in_time(make_group):
 
 
 def test_a_read_without_a_leader_is_refused(make_group):
-    """There is nobody to ask."""
+    """Only a leader can confirm a read index."""
     group = make_group()
 
     effects = group.step("a", ReadRequested(1))
@@ -237,7 +237,7 @@ def test_the_age_of_a_read_counts_from_before_its_proof_was_asked_for(make_group
 
 
 def test_a_read_whose_entries_will_not_come_is_refused_when_the_leader_is_lost(make_group):
-    """A follower that was removed, or cut off, cannot wait for what the leader told it."""
+    """A removed or partitioned follower may never reach the read index."""
     group = make_group()
     group.elect("a")
     for _ in range(3):

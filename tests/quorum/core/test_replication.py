@@ -110,7 +110,7 @@ def test_nothing_is_applied_before_it_is_durable_here(run):
     assert [Apply(run(1, 1, b"x"))] == [e for e in late if isinstance(e, Apply)]
 
 
-def test_a_leader_of_the_past_learns_the_term():
+def test_a_stale_leader_learns_the_newer_term():
     """Its message is refused and changes nothing."""
     server = follower(term=5)
 
@@ -121,7 +121,7 @@ def test_a_leader_of_the_past_learns_the_term():
 
 
 def test_entries_go_to_all_followers_and_the_disk_in_one_round(make_group):
-    """Whatever came in meanwhile: one message a follower, one write, sends first."""
+    """A batch causes one message per follower and one write, with the messages first."""
     group = make_group()
     group.elect("a")
     leader = group.nodes["a"]
@@ -246,7 +246,7 @@ def test_an_idle_leader_spreads_the_commit_soon(make_group):
 
 
 def test_an_answer_from_before_a_peer_was_added_counts_for_nothing(make_group):
-    """Rounds tell a peer's former life from this one."""
+    """Round numbers distinguish replies from an earlier membership of the peer."""
     group = make_group()
     group.elect("a")
     group.propose("a", b"not delivered")

@@ -8,7 +8,7 @@ from quorum.core.roles import ANSWER_TIMEOUTS_MAX
 
 
 def test_a_leader_opens_its_term_with_a_noop(make_group):
-    """So that it learns what is committed (§8)."""
+    """Committing the no-op tells the leader what is committed (§8)."""
     group = make_group()
     group.elect("a")
     group.pass_time(0.1)
@@ -77,7 +77,7 @@ def test_a_part_of_a_large_message_proves_no_leadership(make_group):
 
 
 def test_a_follower_waits_longer_for_an_answer_behind_a_large_message(make_group):
-    """But not for ever: the answer may have been lost."""
+    """The wait is still limited, because the answer may have been lost."""
     group = make_group("ab")
     group.elect("a")
     group.pass_time(0.1)

@@ -1,4 +1,4 @@
-"""Golden conversations: scripts of what happens to a few servers, and all that they say to it.
+"""Golden traces: scripted events for a few servers, with all resulting effects.
 
 Each file in `traces/` is a story to read, and a test: what follows a command (a line that begins
 with `>`) must be exactly what the servers do. After a change that is meant to change them:
@@ -68,7 +68,7 @@ ROUNDS_MAX = 100
 
 @pytest.mark.parametrize("path", TRACES, ids=lambda path: path.stem)
 def test_the_conversation_is_as_recorded(path, make_group, rewrite):
-    """Word by word; `--rewrite` records it anew."""
+    """The output matches the file exactly; `--rewrite` records it again."""
     recorded = path.read_text()
 
     played = Script(make_group(())).play(recorded)
@@ -93,7 +93,7 @@ class Script:
     cut: set[NodeId] = field(factory=set)
     voters: tuple[NodeId, ...] = ()
     seen: int = 0
-    """How much of the group's log has been told."""
+    """The number of effects that were already printed."""
 
     def play(self, text: str) -> str:
         """Keep comments and commands; replace what follows a command by what happens."""
@@ -111,7 +111,7 @@ class Script:
         return "\n".join(told) + "\n"
 
     def tell(self) -> None:
-        """Put into words what was ordered since the last time, and do it to the disks."""
+        """Print the new effects, and apply their writes to the disks."""
         for name, effect in self.group.log[self.seen :]:
             self.lines.append(f"{name}{_in_words(effect)}")
             disk = self.disks[name]
@@ -183,7 +183,7 @@ class Script:
     # Time
 
     def on_campaign(self, *names: NodeId) -> None:
-        """Nobody hears a leader for an election timeout; these are the first to notice."""
+        """The election timeout passes everywhere, and these servers campaign first."""
         self.group.now += self.group.config.election_timeout
         for name, node in self.group.nodes.items():
             state = node._state
@@ -202,7 +202,7 @@ class Script:
         self.group.step(name)
 
     def on_elect(self, name: NodeId) -> None:
-        """It campaigns until it leads, which is told elsewhere."""
+        """The server campaigns until it leads, without printing the election."""
         while not self.state_of(name).is_leader:
             if not self.group.mail:
                 self.on_campaign(name)
@@ -217,7 +217,7 @@ class Script:
             self.group.step(name)
 
     def on_wait(self, seconds: str) -> None:
-        """Time passes; nobody looks at the clock yet, and nobody campaigns."""
+        """Time passes, but no timer fires yet."""
         self.group.now += float(seconds)
         for node in self.group.nodes.values():
             if not node._state.is_leader:
@@ -318,7 +318,7 @@ class Script:
         self.group.step(name, make(self.group.tag))
 
     def on_state(self, *names: NodeId) -> None:
-        """What servers have become."""
+        """Print the state of servers."""
         self.tell()
         for name in names or tuple(self.group.nodes):
             state = self.group.nodes[name].statistics()
@@ -332,13 +332,13 @@ class Script:
             )
 
     def on_follow(self, leader: NodeId) -> None:
-        """What a leader knows of its followers."""
+        """Print a leader's progress for each follower."""
         self.tell()
         for name, peer in self.state_of(leader).peers.items():
             self.lines.append(f"{name}: {peer.mode.value}, match {peer.match}, next {peer.next}")
 
     def on_configuration(self, *names: NodeId) -> None:
-        """The members that servers go by."""
+        """Print the current configuration of servers."""
         self.tell()
         for name in names or tuple(self.group.nodes):
             state = self.group.nodes[name].statistics()

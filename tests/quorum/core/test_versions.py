@@ -57,7 +57,7 @@ def upgrade(group, name, version):
 
 
 def switches(group, name):
-    """Where this server was told to apply a version, and which."""
+    """Return the version entries that this server has applied."""
     return [
         (entry.index, read_version(entry.payload))
         for effect in group.effects(name, Apply)
@@ -67,7 +67,7 @@ def switches(group, name):
 
 
 def test_all_switch_at_the_same_entry(make_versioned):
-    """Also who hears of it late."""
+    """A server that receives the entry late switches at the same index."""
     group = make_versioned(a=2, b=2, c=3)
     (admitted,) = upgrade(group, "a", 2)
     group.settle(lambda sender, to, _: "c" not in (sender, to))
@@ -80,7 +80,7 @@ def test_all_switch_at_the_same_entry(make_versioned):
 
 @pytest.mark.parametrize("versions", [{"a": 1, "b": 2, "c": 2}, {"a": 2, "b": 2, "c": 1}])
 def test_a_version_that_one_server_does_not_understand_is_refused(make_versioned, versions):
-    """Be it the leader itself; and all can see who it is."""
+    """This includes the leader itself, and the statistics show the outdated server."""
     group = make_versioned(**versions)
     assert [Refuse(group.tag + 1, Refusal.TOO_OLD, None)] == upgrade(group, "a", 2)
     assert (("b", versions["b"]), ("c", versions["c"])) == group.nodes["a"].statistics().versions
@@ -111,7 +111,7 @@ def test_any_server_can_be_asked_but_never_for_an_earlier_version(make_versioned
 
 
 def test_an_upgrade_that_was_not_committed_is_undone_with_its_entry(make_versioned):
-    """As a function of the log."""
+    """The version is a function of the log."""
     group = make_versioned(a=2, b=2, c=2)
     upgrade(group, "a", 2)
     group.mail.clear()
@@ -125,7 +125,7 @@ def test_an_upgrade_that_was_not_committed_is_undone_with_its_entry(make_version
 
 
 def test_a_snapshot_carries_the_version(make_versioned):
-    """To a server that never saw the entry."""
+    """A server that never saw the version entry gets the version from the snapshot."""
     group = make_versioned(a=2, b=2, c=2)
     group.config = evolve(group.config, snapshot_entries=10, tail_entries=0)
     for name in "abc":
@@ -162,8 +162,8 @@ def test_commands_before_the_switch_are_not_behind_it(make_versioned):
 
 
 @pytest.mark.parametrize("payload", [b"", b"0", b"-1", b"02", b" 2", b"2.0", b"9" * 5000, b"\xb2"])
-def test_a_payload_that_is_no_version_is_refused_at_the_door(payload):
-    """So the core may trust what is in its log."""
+def test_an_invalid_version_is_refused_when_it_is_decoded(payload):
+    """The core can therefore trust the entries in its log."""
     with pytest.raises(ValueError, match="not the version of a machine"):
         read_version(payload)
     run = Entries(1, (1,), (0,), bytes([Kind.VERSION]), (payload,))
@@ -173,7 +173,7 @@ def test_a_payload_that_is_no_version_is_refused_at_the_door(payload):
 
 @pytest.mark.parametrize("version", [1, 7, VERSION_MAX])
 def test_what_a_server_understands_travels_with_its_answers(version):
-    """In the wire's format, up to the highest version."""
+    """The wire format carries every version up to the maximum."""
     reply = AppendReply(3, 4, None, 5, 2, version)
     assert reply == decode(encode(reply))
     assert version == read_version(b"%d" % version)

@@ -76,7 +76,7 @@ class Shared:
 
 
 def test_the_first_command_that_differs_is_named():
-    """Here one that looks at the order of a set; sets as such, before it, are no harm."""
+    """The command that depends on set order is named, not earlier ones that only use sets."""
     commands = [*HONEST, encode(Suspect.order), encode(Suspect.clock)]
     with pytest.raises(MachineFailed, match=r"after .*order.* two replicas differ"):
         check_machine(partial(Replicated, Suspect()), commands)
@@ -90,7 +90,7 @@ def test_state_that_is_in_no_snapshot_is_found():
 
 @pytest.mark.parametrize("every", [1, 3])
 def test_servers_compare_through_the_log(every):
-    """However the runs are cut; the results are those of the machine inside."""
+    """The comparison is independent of batching, and does not change the results."""
     one, other = (Checked(Replicated(Suspect()), every=every) for _ in range(2))
     results = one.apply(run(*HONEST))
     cut = [*other.apply(run(*HONEST[:3])), *other.apply(run(*HONEST[3:], first=4))]
@@ -114,7 +114,7 @@ def test_servers_compare_through_the_log(every):
     ],
 )
 def test_a_server_that_differs_stops_and_names_the_command(culprit, every, words):
-    """Or the few among which it is."""
+    """The error names the command, or a short range that contains it."""
     one, other = (Checked(Replicated(Suspect()), every=every) for _ in range(2))
     for machine in (one, other):
         machine.apply(run(*HONEST, encode(culprit), *HONEST))
@@ -124,8 +124,8 @@ def test_a_server_that_differs_stops_and_names_the_command(culprit, every, words
         other.apply(run(comparison, first=18))
 
 
-def test_who_was_restored_compares_what_it_has_seen():
-    """And who takes no digests is told nothing; snapshots are those of the machine inside."""
+def test_a_restored_server_compares_only_its_own_digests():
+    """Snapshots are those of the wrapped machine, and servers without digests skip the check."""
     one, late, never = (Checked(Replicated(Suspect()), every=every) for every in (1, 1, 0))
     one.apply(run(encode(Suspect.clock)))
     late.restore(snapshot_bytes(one))

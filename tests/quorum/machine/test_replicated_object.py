@@ -115,8 +115,8 @@ def test_a_method_that_raises_is_a_failed_command():
         (lambda: encode(Basket.__repr__), "is not a command, nothing was written: mark it"),
     ],
 )
-def test_what_would_not_arrive_is_refused(make, words):
-    """Before anything is written, in words that name the argument."""
+def test_an_argument_that_does_not_round_trip_is_refused(make, words):
+    """The error comes before anything is written, and names the argument."""
     with pytest.raises(TypeError, match=words):
         make()
 
@@ -134,14 +134,14 @@ class Plain:
 
 
 def test_classes_need_no_equality():
-    """What they are made of counts."""
+    """Objects without `==` are compared field by field."""
     machine = Replicated(Plain())
     machine.apply(log(encode(Plain.take, Plain([1]))))
     assert [1] == machine.state.items
 
 
-def test_a_result_that_cannot_travel_says_that_the_command_was_applied():
-    """The same on every replica."""
+def test_an_unserializable_result_says_that_the_command_was_applied():
+    """Every replica returns the same placeholder."""
     (result,) = Replicated(Basket()).apply(log(encode(Basket.expose)))
     assert isinstance(result, WithoutResult)
     assert "Basket.expose was applied, but its result" in result.reason
@@ -168,8 +168,8 @@ def pay(self: object, amount: int) -> None:
         (pay, {"amuont": 2}, "pay needs an argument `amuont` with a default"),
     ],
 )
-def test_what_cannot_be_a_command_is_refused_where_it_is_marked(method, added, words):
-    """In words that say what can."""
+def test_the_decorator_refuses_unsuitable_methods(method, added, words):
+    """The error explains which methods can be commands."""
     with pytest.raises(TypeError, match=words):
         command(added=added)(method)
 
@@ -217,7 +217,7 @@ class Bare:
     ],
 )
 def test_a_state_that_cannot_be_kept_is_refused_at_once(state, words):
-    """Not at the first snapshot, a hundred thousand commands later."""
+    """The error comes at startup, not at the first snapshot."""
     with pytest.raises(ConfigError, match=words):
         Replicated(state)
 
@@ -278,7 +278,7 @@ class NewAccount:
 
 
 def test_a_newer_release_reads_what_an_older_one_wrote():
-    """Its log and its snapshot, whatever was renamed or added."""
+    """The new release reads the old log and snapshot, despite renames and additions."""
     old, new = Replicated(Account()), Replicated(NewAccount())
     entries = log(encode(Account.pay, 5), encode(Account.pay, 6))
     assert old.apply(entries) == new.apply(entries)
@@ -287,8 +287,8 @@ def test_a_newer_release_reads_what_an_older_one_wrote():
     assert NewAccount(11) == new.state
 
 
-def test_what_is_new_waits_until_the_cluster_goes_by_its_version():
-    """Until then its callers are told what to do, and older servers never see it."""
+def test_a_new_command_is_refused_until_the_cluster_is_upgraded():
+    """Until the upgrade callers get an error with advice, and older servers never see it."""
     known, fresh = command_of(NewAccount.deposit), command_of(NewAccount.close)
     old = Replicated(Account())
     (result,) = old.apply(log(known.encode((), 1, (5,), {})))
@@ -316,7 +316,7 @@ def test_what_is_new_waits_until_the_cluster_goes_by_its_version():
     ],
 )
 def test_a_server_stops_before_what_it_does_not_know(payload, words):
-    """To skip it would be to differ from the others."""
+    """Skipping the command would make this replica diverge."""
     machine = Replicated(Account())
     with pytest.raises(MachineTooOld, match=words):
         machine.apply(log(payload))
@@ -324,14 +324,14 @@ def test_a_server_stops_before_what_it_does_not_know(payload, words):
 
 
 def test_a_server_stops_before_a_snapshot_that_it_does_not_know():
-    """A field that it has not heard of may not get lost."""
+    """An unknown field must not be dropped silently."""
     machine = Replicated(Account())
     with pytest.raises(MachineTooOld, match=r"closed.* install the newer release"):
         machine.restore(Replicated(NewAccount(3)).snapshot())
 
 
-def test_bytes_that_are_no_command_stop_nobody():
-    """Whoever proposes them is told, on every replica alike."""
+def test_an_invalid_payload_stops_no_server():
+    """Every replica returns the same failure to the caller."""
     machine = Replicated(Account())
     for rubbish in (b"", b"\x82", b"\x05", b"\x82\x80\xa0", b"rubbish"):
         (result,) = machine.apply(log(rubbish))
@@ -350,7 +350,7 @@ class Bank:
 
 
 def test_parts_have_their_commands_in_the_log_of_the_whole():
-    """By the name of their field."""
+    """The command's name in the log starts with the field's name."""
     machine = Replicated(Bank())
     machine.apply(log(command_of(Account.pay).encode(("theirs",), 1, (5,), {})))
     assert Bank(Account(0), Account(5)) == machine.state
@@ -379,7 +379,7 @@ class Stranger:
 
 
 def test_a_command_is_found_by_its_class():
-    """Whoever asks for one of a base class gets that of the object, as with any method."""
+    """A base class's command resolves to the override, like any method."""
     machine = Replicated(Savings())
     assert command_of(Savings.pay) is machine.find((), Savings.pay) is machine.find((), Account.pay)
     with pytest.raises(TypeError, match=r"Stranger\.pay is not a command of Savings, nothing was"):
@@ -395,7 +395,7 @@ class Shop:
 
 
 def test_generic_classes_hold_what_they_are_annotated_with():
-    """In a field, and as the whole."""
+    """Type arguments work both for a field and for the whole state."""
     pear, noon = Item("pear"), ("noon", datetime(2026, 12, 17, 12, tzinfo=UTC))
     shop, whole = Replicated(Shop()), Replicated(Dict[int, Item]())
     put, add = shop.find(("items",), Dict.put), shop.find(("times",), Queue.put)

@@ -51,7 +51,7 @@ def exactly(value):
 @settings(max_examples=100)
 @given(VALUES)
 def test_what_is_decoded_is_what_was_encoded(value):
-    """In value, in type and in order, all the way down."""
+    """Values, types and order survive at every level."""
     data = encode(value, bytes_max=1 << 20)
     assert exactly(value) == exactly(decode(data))
     assert data == encode(decode(data), bytes_max=1 << 20)
@@ -72,7 +72,7 @@ def test_a_cut_encoding_is_refused(value, data):
 @settings(max_examples=100)
 @given(st.binary(max_size=40) | st.lists(st.sampled_from(b"NTFifsb!ltd\0\1\2")).map(bytes))
 def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(data):
-    """With ValueError and nothing else; there are no second spellings."""
+    """Decoding raises only ValueError, and every value has exactly one encoding."""
     try:
         value = decode(data)
     except ValueError:
@@ -122,7 +122,7 @@ def nested(depth):
 
 
 def test_containers_nest_to_a_limit():
-    """Both ways, so that what is remembered can be recalled; a cycle ends there, too."""
+    """Encoder and decoder have the same limit, which also stops cycles."""
     deepest = nested(DEPTH_MAX)
     assert deepest == decode(encode(deepest, bytes_max=1000))
     with pytest.raises(ValueError, match="containers within each other"):
@@ -150,7 +150,7 @@ def test_containers_nest_to_a_limit():
     ],
 )
 def test_what_no_encoder_writes_is_refused(data, reason):
-    """Each with its reason, before anything is made of a length that is not there."""
+    """Each error gives its reason, and false lengths allocate nothing."""
     with pytest.raises(ValueError, match=reason):
         decode(data)
 

@@ -27,7 +27,7 @@ NUMBERS = st.integers(1, UINT_MAX)
 @settings(max_examples=50)
 @given(NUMBERS, st.lists(NUMBERS, min_size=2, max_size=2).map(sorted), st.binary(max_size=9))
 def test_a_command_is_what_went_into_the_envelope(session, numbers, command):
-    """All its fields, to the highest."""
+    """All fields survive a round trip, up to their maximum values."""
     below, sequence = numbers
     data = command_request(session, sequence, below, command)
     assert (Request.COMMAND, session, sequence, below) == parse(data)
@@ -73,7 +73,7 @@ def header(kind, session=0, sequence=0, below=0, payload=b""):
         header(Request.CLOSE, 1, 0, 0, b"x"),
     ],
 )
-def test_what_no_client_writes_is_refused(data):
-    """With ValueError, and nothing else."""
+def test_invalid_envelopes_are_refused(data):
+    """Parsing raises only ValueError."""
     with pytest.raises(ValueError):
         parse(data)

@@ -22,7 +22,7 @@ def test_a_table_comes_back_with_what_follows_it():
 
 
 def test_a_table_that_ends_early_is_refused():
-    """At every byte."""
+    """Truncation at any byte is detected."""
     data = pack(IMAGE)
     for cut in range(len(data)):
         with pytest.raises(ValueError, match="nothing was restored"):
@@ -57,7 +57,7 @@ def test_a_table_that_no_machine_has_is_refused(row, reason):
 
 
 def test_more_sessions_than_there_may_be_are_refused():
-    """By their number, before any of them is read."""
+    """The count is checked before any session is read."""
     rows = tuple(Row(key, 100, 100, 1, ()) for key in range(1, 5))
     with pytest.raises(ValueError, match="many sessions"):
         unpack(pack(Image(LIMITS, 100, rows)))

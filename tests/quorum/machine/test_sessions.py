@@ -120,7 +120,7 @@ def test_a_session_is_named_by_the_index_that_opened_it(feed):
 
 
 def test_a_repetition_gets_the_result_and_changes_nothing(feed, sessions):
-    """In the same run, in a later one, and with the machine's refusals as with its results."""
+    """Duplicates in the same or a later run get the cached result, even if it is a failure."""
     feed(open_request())
     once, refused = command_request(1, 1, 1, b"a"), command_request(1, 2, 1, b"no")
     assert [(1, "a")] * 2 == feed(once, once)
@@ -151,7 +151,7 @@ def test_an_acknowledged_result_is_forgotten_and_its_command_never_applied_again
 
 
 def test_numbers_beyond_the_window_are_refused(feed, sessions):
-    """So that what is remembered of a client is bounded; acknowledging moves the window."""
+    """This bounds the cache per client; acknowledgements move the window."""
     feed(open_request())
     assert (1, "d") == feed(command_request(1, 4, 1, b"d"))
     refused = feed(command_request(1, 5, 1, b"e"))
@@ -162,7 +162,7 @@ def test_numbers_beyond_the_window_are_refused(feed, sessions):
 
 
 def test_a_session_ends_past_its_time_to_live_by_the_stamps(feed, sessions):
-    """Not at it, whatever entry comes then; a command of it is refused, not taken for a new one."""
+    """The session expires only after its TTL, and its later commands are refused."""
     feed(open_request(), command_request(1, 1, 1, b"a"))
     assert (1, "a") == feed(command_request(1, 1, 1, b"a"), after=10 * SECOND)
     feed(b"another's", after=10 * SECOND)
@@ -174,7 +174,7 @@ def test_a_session_ends_past_its_time_to_live_by_the_stamps(feed, sessions):
 
 
 def test_any_request_keeps_a_session_alive(feed, sessions):
-    """A word to keep alive, a new command, a repetition, and a command that is refused."""
+    """Keepalives, new commands, duplicates and refused commands all count."""
     feed(open_request())
     for word in (
         keep_alive_request(1, 1),
@@ -188,7 +188,7 @@ def test_any_request_keeps_a_session_alive(feed, sessions):
 
 
 def test_sessions_expire_each_in_its_own_time(feed, sessions):
-    """The shorter life ends first, also when it was heard of last."""
+    """A session with a shorter TTL expires first, even if it was active more recently."""
     feed(open_request())
     feed(open_request(2 * SECOND), after=1 * SECOND)
     feed(b"x", after=2 * SECOND + 1)
@@ -196,7 +196,7 @@ def test_sessions_expire_each_in_its_own_time(feed, sessions):
 
 
 def test_one_session_too_many_ends_the_one_silent_for_longest(feed, sessions):
-    """Not the oldest: the least recently heard of."""
+    """The least recently active session is evicted, not the oldest."""
     feed(open_request(), open_request(), open_request(), keep_alive_request(1, 1))
     assert (5, 10 * SECOND, 4) == feed(open_request())
     assert [EXPIRED, None, None, None] == feed(
@@ -231,7 +231,7 @@ def test_an_old_id_is_never_given_again(feed, sessions):
 
 
 def test_commands_without_an_envelope_pass_through(feed, sessions):
-    """As they are, at their indexes, however often."""
+    """They are applied unchanged at their indexes, without deduplication."""
     assert [(1, "a"), (2, "a"), (3, "")] == feed(b"a", b"a", b"")
     assert [(1, "a"), (2, "a"), (3, "")] == sessions.machine.lines
 
@@ -245,8 +245,8 @@ def test_the_machine_gets_runs_and_indexes_as_in_the_log(feed, sessions):
     assert [2, 3, 4, 7, 8] == [index for index, _ in sessions.machine.lines]
 
 
-def test_what_cannot_be_remembered_is_said_and_the_command_stays_applied():
-    """The caller must not try again; that itself is remembered."""
+def test_a_result_that_cannot_be_cached_is_replaced():
+    """The caller must not retry, and a duplicate gets the same placeholder."""
     machine = Answers(odd={1, 2}, big=b"x" * 2000, plain=[(), {"k": None}])
     feed = Feed(Sessions(machine, result_bytes_max=1024))
     feed(open_request())
@@ -268,7 +268,7 @@ def test_what_cannot_be_remembered_is_said_and_the_command_stays_applied():
 
 @pytest.mark.parametrize("reason", ["\u20ac" * 2000, "\udc80", ValueError("no")])
 def test_a_refusal_stays_one_whatever_its_reason(reason):
-    """That it cannot be kept as it is must not look as if the command had been done."""
+    """A failure that cannot be cached unchanged must not look like a success."""
     feed = Feed(Sessions(Answers(no=Failed(reason)), result_bytes_max=1024))
     request = command_request(1, 1, 1, b"no")
     _, first, second = feed(open_request(), request, request)
@@ -319,7 +319,7 @@ def test_a_machine_that_loses_a_result_is_found_out(feed, sessions):
     "limits", [{"sessions_max": 0}, {"window_max": 0}, {"ttl_ms": 0}, {"result_bytes_max": 1023}]
 )
 def test_limits_that_make_no_sense_are_refused(limits):
-    """By name, when the machine is made."""
+    """The constructor's error names the limit."""
     with pytest.raises(ConfigError, match=next(iter(limits))):
         Sessions(Diary(), **limits)
 
@@ -371,7 +371,7 @@ LIMITS = {"sessions_max": 3, "window_max": 3, "ttl_ms": 100}
 
 
 class Model:
-    """What each entry must answer, and which commands must have been applied."""
+    """A model of each entry's result, and of the applied commands."""
 
     def __init__(self) -> None:
         self.alive: dict[int, dict[str, Any]] = {}

@@ -54,7 +54,7 @@ class Careless(MemoryLink):
 
 
 class Anonymous(MemoryLink):
-    """Forgets who it is."""
+    """A link that loses the sender's name."""
 
     def __init__(self, network, id):
         super().__init__(network, "somebody")

@@ -40,7 +40,7 @@ async def ends(nursery):
 
 
 async def test_without_delay_messages_arrive_at_once(autojump_clock, ends):
-    """Before `send` returns, in order."""
+    """Messages arrive in order before `send` returns."""
     network, mailboxes = ends
     network.link("ann").send([Send("bob", TimeoutNow(1)), Send("bob", TimeoutNow(2))])
     now = trio.current_time()
@@ -61,7 +61,7 @@ async def test_a_delay_is_exact(autojump_clock, ends):
 
 
 async def test_a_cut_has_a_direction(autojump_clock, ends):
-    """What is lost stays lost after `heal`."""
+    """Lost messages are not delivered after `heal`."""
     network, mailboxes = ends
     network.cut("ann", "bob")
     network.link("ann").send([Send("bob", TimeoutNow(1))])
@@ -73,7 +73,7 @@ async def test_a_cut_has_a_direction(autojump_clock, ends):
 
 
 async def test_an_isolated_group_talks_among_itself(autojump_clock, ends):
-    """And to nobody else."""
+    """The group reaches no server outside it."""
     network, mailboxes = ends
     network.isolate("ann", "bob")
     for target in ("bob", "cem"):
@@ -81,8 +81,8 @@ async def test_an_isolated_group_talks_among_itself(autojump_clock, ends):
     assert (1, 0) == (len(mailboxes["bob"].arrivals), len(mailboxes["cem"].arrivals))
 
 
-async def test_what_is_sent_to_nobody_is_lost(autojump_clock, ends):
-    """As on any network."""
+async def test_a_message_to_an_unknown_server_is_lost(autojump_clock, ends):
+    """The message is dropped without an error."""
     network, _ = ends
     network.link("ann").send([Send("nobody", TimeoutNow(1))])
     message = InstallSnapshot(1, 1, SnapshotMark(5, 1))

@@ -62,8 +62,8 @@ async def test_a_server_is_answered_on_its_own_connection(nursery):
     assert [("bob", AppendReply(1, 1, 5)), ("bob", AppendReply(1, 2, 6))] == mailbox.messages
 
 
-async def test_a_message_for_nobody_is_dropped(nursery):
-    """Raft repairs; nothing is kept for a name without an address."""
+async def test_a_message_to_an_unknown_server_is_dropped(nursery):
+    """Nothing is queued for a server without an address."""
     ann, _ = await open_links(nursery, "ann")
     ann.send([Send("nobody", TimeoutNow(1))])
     assert {} == ann._peers
@@ -90,7 +90,7 @@ async def test_a_connection_that_was_lost_is_made_again(nursery):
 
 
 async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
-    """On both sides of the connection; but not if somebody still listens there."""
+    """Both ends of a connection report it, unless the port is still open."""
     monkeypatch.setattr(links, "BACKOFF_MAX", 0.05)
     ann, mailbox = await open_links(nursery, "ann")
     async with trio.open_nursery() as life:
@@ -112,7 +112,7 @@ async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
 
 
 async def test_only_the_newest_messages_wait_for_a_connection(nursery, monkeypatch):
-    """What is kept while dialling has a limit in bytes."""
+    """The queue during dialling has a limit in bytes."""
     monkeypatch.setattr(peer, "WAITING_BYTES_MAX", 100)
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
@@ -147,8 +147,8 @@ async def test_an_invalid_address_in_a_configuration_stops_no_server(nursery, ca
     await wait_until(lambda: mailbox.events)
 
 
-async def test_an_address_that_nobody_told_is_named_once(nursery, caplog):
-    """Else a cluster whose addresses were forgotten would be silent for ever."""
+async def test_an_unknown_address_is_logged_once(nursery, caplog):
+    """Without this log line a missing address would go unnoticed."""
     ann, _ = await open_links(nursery, "ann")
     for _ in range(2):
         ann.send([Send("bob", TimeoutNow(1))])
@@ -165,8 +165,8 @@ async def test_a_caller_with_our_own_name_is_refused(nursery, caplog):
     assert [] == mailbox.events
 
 
-async def test_a_port_in_use_is_told_by_open_server(nursery, machine):
-    """As the system's own error, not wrapped in groups."""
+async def test_open_server_reports_a_port_in_use(nursery, machine):
+    """The error is not wrapped in an exception group."""
     bob, _ = await open_links(nursery, "bob")
     port = int(bob.address.rpartition(":")[2])
     links = TcpLinks("ann", "test", listen=("127.0.0.1", port))
@@ -207,7 +207,7 @@ HANDSHAKES = {
 
 
 @pytest.mark.parametrize("attack", HANDSHAKES.values(), ids=HANDSHAKES.keys())
-async def test_a_hostile_handshake_hurts_nobody(nursery, attack, caplog):
+async def test_an_invalid_handshake_ends_only_its_connection(nursery, attack, caplog):
     """The connection is closed, the reason logged, and others are served as before."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
@@ -281,7 +281,7 @@ async def test_connections_have_a_limit(nursery, monkeypatch, caplog):
 
 
 async def test_a_reader_that_is_slow_gets_everything(nursery, pair):
-    """What the kernel does not take is sent by a task, in order."""
+    """A task sends the data that the kernel did not accept, in order."""
     ours, theirs = pair
     sender = Connection(ours, FrameReader(), nursery)
     bodies = [b"%d" % number * 3000 for number in range(1000)]
@@ -343,7 +343,7 @@ async def test_a_snapshot_arrives_whole(nursery, size):
 
 
 async def test_a_snapshot_for_an_unknown_address_fails_at_once(nursery):
-    """The core hears of it and tries again later."""
+    """The core learns of the failure and retries later."""
     ann, _ = await open_links(nursery, "ann")
     with pytest.raises(OSError, match="not known"):
         await ann.send_snapshot("bob", InstallSnapshot(3, 9, MARK), MemorySnapshot(b"x"))
@@ -446,7 +446,7 @@ async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
 
 
 async def test_a_receipt_for_something_else_does_not_count(nursery, pair):
-    """Only "all bytes are durable here" is good news."""
+    """Only a receipt for the whole snapshot confirms the transfer."""
     ours, theirs = pair
     await theirs.send_all(frame(encode_chunk(NOTHING)))
 
@@ -461,8 +461,8 @@ async def test_a_receipt_for_something_else_does_not_count(nursery, pair):
         )
 
 
-async def test_an_offer_that_makes_no_sense_is_refused(pair):
-    """Without a digest nobody knows which bytes are meant."""
+async def test_an_invalid_resume_offer_is_refused(pair):
+    """Without a digest the sender cannot verify the partial data."""
     ours, theirs = pair
     await theirs.send_all(chunk(1, 2, b"x"))
     with pytest.raises(ProtocolError, match="where to begin"):
@@ -515,8 +515,8 @@ async def cut_transfer(nursery, snapshot):
     return ann, bob, wire, mailbox
 
 
-async def test_a_transfer_that_was_cut_goes_on_where_it_was(nursery):
-    """What the receiver has of the same snapshot is not sent again."""
+async def test_an_interrupted_transfer_resumes(nursery):
+    """The part that the receiver already has is not sent again."""
     snapshot = Random(1).randbytes(3 << 20)
     ann, bob, wire, mailbox = await cut_transfer(nursery, snapshot)
     again = InstallSnapshot(3, 10, MARK)
@@ -537,15 +537,15 @@ async def test_what_is_left_of_another_snapshot_is_of_no_use(nursery):
     assert wire.passed > 3 << 20
 
 
-async def test_what_is_left_is_forgotten_after_a_while(nursery, monkeypatch):
-    """Nobody may come back for it."""
+async def test_a_partial_snapshot_expires(nursery, monkeypatch):
+    """The sender may never resume the transfer."""
     monkeypatch.setattr(links, "PARTIAL_SECONDS_MAX", 0.05)
     _, bob, _, _ = await cut_transfer(nursery, Random(1).randbytes(3 << 20))
     await wait_until(lambda: bob._resume_cache.kept is None)
 
 
-def test_only_one_beginning_is_kept():
-    """For its own sender and mark, and only once."""
+def test_only_one_partial_snapshot_is_kept():
+    """It is returned only for its sender and mark, and only once."""
     resume_cache = transfer.ResumeCache()
     kept, older = (
         transfer.Partial("ann", MARK, MemoryIncoming(lambda _: None, bytearray(b"x")))
@@ -561,8 +561,8 @@ def test_only_one_beginning_is_kept():
 
 
 @pytest.mark.parametrize(("rate", "size"), [(1024, 200 << 10), (10e6, 50 << 20)])
-async def test_a_transfer_can_be_told_to_go_slowly(autojump_clock, nursery, rate, size):
-    """So many bytes per second, without looking stalled; tried in virtual time."""
+async def test_a_transfer_can_be_rate_limited(autojump_clock, nursery, rate, size):
+    """A rate-limited transfer does not count as stalled."""
     ours, theirs = trio.testing.memory_stream_pair()
     mailbox, snapshot = Mailbox(), bytes(size)
     nursery.start_soon(
@@ -576,7 +576,7 @@ async def test_a_transfer_can_be_told_to_go_slowly(autojump_clock, nursery, rate
 
 
 async def test_a_handshake_works_byte_by_byte(nursery, pair):
-    """However the network cuts it."""
+    """The handshake does not depend on how the stream is split."""
     ours, theirs = pair
     greeted = []
 
@@ -623,7 +623,7 @@ async def test_streams_can_come_from_a_listener_of_ones_own(nursery):
 
 
 def test_settings_that_cannot_work_are_refused():
-    """Before anything is started."""
+    """The error comes before anything is started."""
     with pytest.raises(ConfigError, match="listen"):
         TcpLinks("ann", "test")
     with pytest.raises(ConfigError, match="port 70000"):
@@ -733,7 +733,7 @@ async def test_addresses_travel_in_the_configuration(real_cluster):
     addresses = tcp(cluster)
     await start_over_tcp(cluster, addresses, "ann", "bob", "cem")
     known = dict(addresses)
-    addresses.clear()  # what the newcomer is told: nothing
+    addresses.clear()  # the new server is given no addresses
     await cluster.start("dan", members=Members())
     known["dan"] = cluster.links["dan"].address
     with trio.fail_after(20):
@@ -747,7 +747,7 @@ async def test_addresses_travel_in_the_configuration(real_cluster):
 
 
 async def test_a_whole_cluster_can_move(real_cluster):
-    """What its log says of addresses is true no more, and no leader can correct it."""
+    """The addresses in the log are outdated, and there is no leader to correct them."""
     cluster = real_cluster
     before = [(name, "127.0.0.1:1") for name in ("ann", "bob")]
     cluster.members = Members(voters=("ann", "bob"), addresses=before)

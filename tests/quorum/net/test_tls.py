@@ -1,4 +1,4 @@
-"""Tests of quorum.net.tls: who is let in, who is not, and what both ends are told."""
+"""Tests of quorum.net.tls: which peers are accepted, and what both ends log."""
 
 from __future__ import annotations
 
@@ -184,14 +184,14 @@ async def test_a_callers_wrong_name_is_refused(nursery, office, caplog):
     assert "the other end's log may say why" in text
 
 
-async def test_a_wildcard_is_nobodys_name(nursery, office, caplog):
-    """It would be everybody's."""
+async def test_a_wildcard_matches_no_server_name(nursery, office, caplog):
+    """A wildcard would let one server impersonate all others."""
     text = await refusal(nursery, office.issue("*.org"), office.issue("bob"), caplog)
     assert "it calls itself ann, its certificate is for *.org" in text
 
 
 async def test_a_servers_wrong_name_is_refused(nursery, office, caplog):
-    """Before the dialler has said a word."""
+    """The dialler refuses before it sends any data."""
     text = await refusal(nursery, office.issue("ann"), office.issue("cem"), caplog)
     assert "cannot reach bob: the certificate there is for cem, not for bob" in text
 
@@ -208,14 +208,14 @@ async def test_an_expired_certificate_is_refused(nursery, office, caplog, expire
 
 
 async def test_plain_text_towards_tls_is_refused(nursery, office, caplog):
-    """Whoever forgot to set TLS up is told at the port that has it."""
+    """The server with TLS logs that the caller lacks it."""
     text = await refusal(nursery, None, office.issue("bob"), caplog)
     assert "the caller does not use TLS, this server does" in text
     assert "the other end's log may say why" in text
 
 
 async def test_tls_towards_plain_text_is_refused(nursery, office, caplog):
-    """And the reverse."""
+    """The server without TLS logs that the caller uses it."""
     text = await refusal(nursery, office.issue("ann"), None, caplog)
     assert "the caller uses TLS, this server does not" in text
     assert "it may not use TLS, see its log" in text
@@ -237,7 +237,7 @@ async def test_a_caller_without_a_certificate_is_refused(nursery, office, caplog
 
 @pytest.mark.parametrize("start", [MAGIC[:2], MAGIC, MAGIC + b"\x16\x03\x01\x00"])
 async def test_a_caller_that_falls_silent_is_let_go(nursery, office, monkeypatch, caplog, start):
-    """Wherever in the handshake; nothing hangs."""
+    """The timeout applies at every stage of the handshake."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
     bob, _ = await open_links(nursery, "bob", tls=office.issue("bob"))
     async with await call(bob) as stream:
@@ -260,7 +260,7 @@ async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, office
 
 
 async def test_damage_on_the_way_ends_the_connection(nursery, office, caplog):
-    """What was not sealed by the other end is not read, and the reason is told."""
+    """Modified data is rejected, and the reason is reported."""
     bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob"))
     raw = await call(bob)
     async with await office.issue("ann").dial(raw, "bob") as stream:

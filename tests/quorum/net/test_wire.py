@@ -137,7 +137,7 @@ def test_a_decoded_run_keeps_its_bytes() -> None:
 
 @given(st.binary(max_size=120) | st.binary(max_size=120).map(lambda tail: b"\x01\x01" + tail))
 def test_arbitrary_bytes_raise_protocol_error_only(data: bytes) -> None:
-    """Bytes that nobody encoded are refused with ProtocolError, or are what `encode` makes."""
+    """Random bytes either decode to a message or raise ProtocolError."""
     try:
         message = decode(data)
     except ProtocolError:
@@ -182,7 +182,7 @@ def test_nothing_is_coerced() -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"[]", b"{}", b"[" * 50_000, b"\xff", b"1" * 5000])
 def test_a_malformed_configuration_is_refused(payload: bytes) -> None:
-    """A configuration that the core could not read is stopped at the door."""
+    """The decoder rejects a configuration that the core could not read."""
     entries = Entries(1, (1,), (0,), bytes([Kind.MEMBERS]), (payload,))
     with pytest.raises(ProtocolError, match="malformed"):
         decode(encode(AppendEntries(1, 0, 0, 0, 0, entries)))
@@ -236,10 +236,10 @@ IDENTITIES = st.builds(Identity, st.just("") | NAMES, st.just("") | NAMES)
 
 
 @given(NAMES, NAMES, st.sampled_from(Purpose), IDENTITIES)
-def test_a_hello_comes_back(
+def test_a_hello_round_trips(
     cluster: str, sender: str, purpose: Purpose, identity: Identity
 ) -> None:
-    """A handshake survives the way."""
+    """A handshake survives encoding and decoding."""
     hello = Hello(cluster, sender, purpose, identity)
 
     assert hello == decode_hello(encode_hello(hello), ours=Hello(cluster, "me"))
@@ -287,8 +287,8 @@ def test_a_name_has_bounds(name: str) -> None:
 
 
 @given(st.binary(max_size=50), st.integers(0, 1000), st.integers(0, 1000))
-def test_a_chunk_comes_back(data: bytes, offset: int, rest: int) -> None:
-    """A chunk survives the way."""
+def test_a_chunk_round_trips(data: bytes, offset: int, rest: int) -> None:
+    """A chunk survives encoding and decoding."""
     chunk = SnapshotChunk(offset, offset + len(data) + rest, data)
 
     assert chunk == decode_chunk(encode_chunk(chunk))

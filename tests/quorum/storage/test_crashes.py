@@ -53,7 +53,7 @@ STEPS: list[Step] = [
 
 
 def expectations() -> list[Recovered]:
-    """What a restart must find after so many steps."""
+    """Return the expected recovered state after each number of steps."""
     replay = Replay(Outline(mark=BOOT))
     found = [replay.recovered()]
     for step in STEPS:
@@ -410,8 +410,8 @@ def test_a_misplaced_snapshot_is_noticed() -> None:
         files.open_snapshot(SECOND)
 
 
-def test_trim_deletes_what_nobody_needs() -> None:
-    """Segments and snapshots that are not needed go; what is found stays the same."""
+def test_trim_deletes_unneeded_files() -> None:
+    """Unneeded segments and snapshots are deleted, and the recovered state stays the same."""
     disk = FaultyDisk()
     files, _ = opened(disk)
     for first in range(1, 401, 20):

@@ -56,7 +56,7 @@ async def test_a_cluster_is_founded_once(tmp_path: Path) -> None:
 
 
 async def test_the_founding_is_remembered_when_the_log_is_not(tmp_path: Path) -> None:
-    """Behind a snapshot with other members, and after many segments."""
+    """The bootstrap members survive snapshots with other members, and many segments."""
     storage = JournalStorage(
         tmp_path, node="n1", cluster="test", members=FOUNDING, segment_bytes=1000, sync=False
     )
@@ -298,7 +298,7 @@ async def test_an_error_names_the_file() -> None:
 
 
 async def test_a_torn_write_is_reported() -> None:
-    """What a crash has torn is dropped and told, as a number of bytes."""
+    """A torn write is dropped, and its size is reported."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
     await storage.load()
@@ -526,7 +526,7 @@ def test_a_write_in_pieces_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 async def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
-    """Nobody else may read what the cluster's commands say."""
+    """Other users must not be able to read the commands."""
     storage = JournalStorage(tmp_path / "data", node="n1", cluster="test")
     await storage.load()
     await storage.close()

@@ -55,7 +55,7 @@ def test_a_trim_comes_back() -> None:
 
 @given(st.binary(max_size=120) | st.binary(max_size=80).map(lambda tail: b"\x02" + tail))
 def test_arbitrary_bytes_raise_value_error_only(data: bytes) -> None:
-    """A body that nobody packed is refused with ValueError, or happens to be one."""
+    """Random bytes either decode to a body or raise ValueError."""
     try:
         unpack_body(data)
     except ValueError:
@@ -91,6 +91,6 @@ def test_a_name_has_bounds(name: str) -> None:
     "body", [b"", b"\x03", b"\x01\x02", b"\x02" + bytes(8) + b"\xff\xff\x09" + bytes(4)]
 )
 def test_unknown_kinds_and_versions_are_refused(body: bytes) -> None:
-    """What a later version may write is not guessed at."""
+    """Records of a later format are rejected, not guessed at."""
     with pytest.raises(ValueError):
         unpack_body(body)

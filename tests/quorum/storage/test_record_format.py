@@ -45,7 +45,7 @@ def test_read_undoes_seal(body: bytes, sequence: int, checksum: int) -> None:
 
 @given(st.binary(max_size=200), st.integers(0, 10))
 def test_arbitrary_bytes_are_no_record(data: bytes, start: int) -> None:
-    """Bytes that nobody sealed are not taken for a record, and judging them does not fail."""
+    """Random bytes are not taken for a record, and `judge_tail` does not fail on them."""
     assert read_record(data, start) is None
     assert judge_tail(data, min(start, len(data)), ChainEnd()) in Tail
 

@@ -1,4 +1,4 @@
-"""Tests of quorum.trio.inbox: many put, one takes, and takes all."""
+"""Tests of quorum.trio.inbox: many producers, and one consumer that takes all events."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from quorum.core.events import Applied, Persisted
 from quorum.trio.inbox import Inbox
 
 
-async def test_whoever_takes_takes_all():
-    """In order of arrival, and once."""
+async def test_take_returns_all_events():
+    """Each event is returned once, in order of arrival."""
     inbox = Inbox()
     inbox.put(Persisted(1))
     inbox.extend([Applied(1), Applied(2)])
@@ -20,7 +20,7 @@ async def test_whoever_takes_takes_all():
 
 
 async def test_waiting_ends_with_news(autojump_clock):
-    """Or with a nudge that there is something elsewhere."""
+    """An event or a call of `wake` ends the wait."""
     inbox = Inbox()
     for bring in (lambda: inbox.put(Applied(1)), inbox.wake):
         async with trio.open_nursery() as nursery:
@@ -76,7 +76,7 @@ async def test_with_news_there_others_may_still_add_theirs(autojump_clock):
 
 
 async def test_a_cancelled_wait_leaves_the_inbox_usable(autojump_clock):
-    """Nobody is woken who is not there."""
+    """A cancelled waiter is not woken later."""
     inbox = Inbox()
     with trio.move_on_after(1):
         await inbox.wait()

@@ -120,7 +120,7 @@ class Node:
         nursery.start_soon(self.listen, self.process)
 
     async def listen(self, process: trio.Process) -> None:
-        """Hand answers to whoever waits; when the process ends, tell all others."""
+        """Deliver answers to their callers; fail the pending ones when the process ends."""
         assert process.stdout is not None
         async with process.stdout:
             async for line in lines(process.stdout):
@@ -144,7 +144,7 @@ class Node:
         await self.process.stdin.aclose()
 
     async def ask(self, number: int, key: str, value: int | None) -> dict[str, Any]:
-        """Put a request; an empty answer means that nobody knows."""
+        """Send a request; an empty answer means that the outcome is unknown."""
         process = self.process
         if process is None or process.returncode is not None:
             return {"never": "down"}
@@ -176,7 +176,7 @@ class Run:
     stop: bool = False
 
     async def client(self) -> None:
-        """One request after the other, mostly to who is said to lead."""
+        """Send requests one after another, mostly to the presumed leader."""
         while not self.stop:
             name = self.leader if self.random.random() < 0.8 else self.random.choice(NAMES)
             append = self.random.random() < 0.6
@@ -184,7 +184,7 @@ class Run:
             await trio.sleep(0.005)
 
     async def call(self, name: str, key: str, *, append: bool) -> dict[str, Any]:
-        """One operation, into the history if anybody could have noticed it."""
+        """Perform one operation, and record it unless it certainly had no effect."""
         self.number += 1
         self.appends += append
         value = self.number if append else None
@@ -222,7 +222,7 @@ class Run:
             await trio.sleep(0.01)
 
     async def final(self, name: str, key: str) -> list[int]:
-        """What this server says that a list is, after all."""
+        """Read the final value of a list at this server."""
         while True:
             answer = await self.call(name, key, append=False)
             if "seen" in answer:
@@ -246,7 +246,7 @@ def free_addresses(random: Random) -> dict[str, str]:
 
 
 async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[list[int]]]]:
-    """Load and kills, then everybody's last word on every list."""
+    """Run the load and the kills, then read every list at every server."""
     addresses = json.dumps(free_addresses(Random()))
     nodes = {}
     for name in NAMES:
@@ -273,7 +273,7 @@ async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[lis
 
 
 async def test_nothing_acknowledged_is_lost_when_processes_are_killed(tmp_path, run_seed):
-    """Every acknowledged append is there, everybody agrees, and some order explains all answers."""
+    """Every acknowledged append survives, all servers agree, and the history is linearizable."""
     with trio.fail_after(600):
         run, finals = await play(tmp_path, Random(run_seed))
 

@@ -1,4 +1,4 @@
-"""What a newcomer gets wrong: each time one error, or one line in the log, that says what to do."""
+"""Common mistakes each give one error or log line that says what to do."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class Forgetful:
         (Forgetful(), "Forgetful has no `restore`"),
     ],
 )
-async def test_what_is_no_machine_starts_nothing(machine, words, wrap):
+async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):
     """Type checkers would say so, too."""
     with pytest.raises(ConfigError, match=words):
         async with open_server(
@@ -83,7 +83,7 @@ async def test_what_is_no_machine_starts_nothing(machine, words, wrap):
 async def test_parts_of_another_server_or_cluster_start_nothing(
     tmp_path, machine, node, name, cluster, words
 ):
-    """Each is told these names by itself."""
+    """The server, the storage and the link each get these names separately."""
     storage = JournalStorage(tmp_path / "ann", node=node, cluster="shop")
     links = TcpLinks(name, cluster, listen=("127.0.0.1", 0))
     with pytest.raises(ConfigError, match=words):
@@ -92,7 +92,7 @@ async def test_parts_of_another_server_or_cluster_start_nothing(
     assert not (tmp_path / "ann").exists()
 
 
-async def test_a_server_that_nobody_lets_in_says_so(machine, autojump_clock, caplog):
+async def test_a_server_without_members_logs_a_warning(machine, autojump_clock, caplog):
     """Its members may have been forgotten."""
     link = MemoryNetwork().link("ann")
     async with open_server("ann", machine, storage=MemoryStorage(), links=link):
@@ -122,11 +122,11 @@ class Waker(Sleeper):
 
     @command
     def wake(self) -> None:
-        """A new command; whoever wrote it forgot to say since when it is there."""
+        """A new command that lacks its `since` version."""
 
 
 async def test_a_blocking_command_is_named_in_the_log(caplog):
-    """With its place in the log, how long it took, and what to do instead."""
+    """The log line has the index, the duration and advice."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
     async with open_replica(
         "ann", Sleeper(), storage=storage, links=MemoryNetwork().link("ann")
@@ -156,7 +156,7 @@ class Heavy(CommandMachine):
 
 
 async def test_a_snapshot_that_takes_long_is_named_in_the_log(caplog, autojump_clock):
-    """With what helps."""
+    """The log line includes advice."""
     storage, link = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
     config = Config(snapshot_entries=1)
     async with open_server("ann", Heavy(), storage=storage, links=link, config=config) as server:
@@ -167,7 +167,7 @@ async def test_a_snapshot_that_takes_long_is_named_in_the_log(caplog, autojump_c
     assert "return it in chunks" in caplog.text
 
 
-async def test_two_releases_in_one_cluster_are_told_apart(autojump_clock):
+async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
     """The older one stops before the first command that it does not know, and says what to do."""
     network, names = MemoryNetwork(), ("ann", "bob", "cem")
     errors = []

@@ -72,7 +72,7 @@ def test_what_was_asked_between_two_steps_is_one_event(pending):
 
 
 def test_reads_of_another_kind_are_another_event(pending):
-    """What is proof enough for one is not for the other."""
+    """Reads with different consistency need different confirmations."""
     for kind in ({}, {"lease": True}, {"max_age": 2.0}, {"lease": True}):
         pending.read(**kind)
     expected = [ReadRequested(1), ReadRequested(2, lease=True), ReadRequested(3, max_age=2.0)]
@@ -81,7 +81,7 @@ def test_reads_of_another_kind_are_another_event(pending):
 
 
 def test_changes_and_transfers_go_alone(pending):
-    """They have fates of their own."""
+    """They are not batched, because each has its own outcome."""
     members = Members(voters=("ann",))
     pending.change(members, 7)
     pending.transfer("bob")
@@ -99,7 +99,7 @@ def test_groups_are_bounded_in_entries_and_bytes():
 
 
 def test_a_call_with_too_many_commands_is_the_callers_error(pending, monkeypatch):
-    """Before anything is asked for."""
+    """The error comes before anything is proposed."""
     monkeypatch.setattr(pending_module, "COMMANDS_MAX", 2)
     with pytest.raises(ValueError, match="limit is 2"):
         pending.propose_many([b"a", b"b", b"c"])
@@ -178,8 +178,8 @@ async def test_answers_and_refusals_reach_everybody_in_the_group(pending, settle
     assert 0 == len(pending)
 
 
-async def test_after_a_snapshot_nobody_knows(pending, settle):
-    """What lies beyond it is still open."""
+async def test_requests_covered_by_a_snapshot_are_indeterminate(pending, settle):
+    """Requests after the snapshot's index stay pending."""
     first = await settle(pending.propose(b"a"))
     pending.admit(gather_one(pending).tag, 10, 2)
     second = await settle(pending.propose(b"b"))
@@ -216,7 +216,7 @@ async def test_a_snapshot_of_a_later_term_decides_about_what_lies_behind_it(pend
 
 
 async def test_a_change_that_was_begun_is_not_undone_by_a_later_term(pending, settle):
-    """Its joint entry was applied: whoever leads next ends the change."""
+    """Its joint entry was applied, so the next leader completes the change."""
     outcomes = await settle(pending.change(Members(voters=("ann",)), None))
     pending.admit(gather_one(pending).tag, 10, 2)
     pending.applied(*run_of(10, 2, 3))
@@ -228,8 +228,8 @@ async def test_a_change_that_was_begun_is_not_undone_by_a_later_term(pending, se
     assert [12] == outcomes
 
 
-async def test_doubt_ends(pending, settle):
-    """Those who doubted longest give up first; those admitted later do not."""
+async def test_requests_time_out_after_the_leader_is_lost(pending, settle):
+    """The oldest requests time out first; those admitted later keep waiting."""
     first = await settle(pending.propose(b"a"))
     pending.admit(gather_one(pending).tag, 10, 2)
     pending.doubt(100.0)
@@ -247,8 +247,8 @@ async def test_doubt_ends(pending, settle):
     assert float("inf") == pending.deadline
 
 
-async def test_closing_answers_everybody_and_everybody_after(pending, settle):
-    """By what stage they had reached."""
+async def test_closing_fails_pending_and_later_requests(pending, settle):
+    """The error depends on the stage that a request had reached."""
     admitted = await settle(pending.propose(b"a"))
     pending.admit(gather_one(pending).tag, 10, 2)
     asked = [await settle(pending.propose(b"b")), await settle(pending.read())]
@@ -263,7 +263,7 @@ async def test_closing_answers_everybody_and_everybody_after(pending, settle):
     assert 0 == len(pending)
 
 
-async def test_answers_that_come_after_closing_find_nobody(pending):
+async def test_answers_after_closing_are_ignored(pending):
     """A step that was under way when the server stopped may still bring them."""
     for ask in (lambda: pending.propose(b"a"), pending.read):
         ask()
@@ -285,7 +285,7 @@ def test_members_that_would_fit_into_no_message_are_refused(pending):
 
 @pytest.mark.parametrize("wrong", ["text", bytearray(b"x"), None])
 def test_a_command_is_bytes(pending, wrong):
-    """Anything else would break the server later: it is turned away at the door."""
+    """Other types are rejected immediately, because they would break the server later."""
     with pytest.raises(TypeError, match="bytes"):
         pending.propose(wrong)
     with pytest.raises(TypeError, match="bytes"):
@@ -344,7 +344,7 @@ async def decide(calls, cuts, overruled_after):
 
 
 def expected_outcomes(calls, overruled_after):
-    """What the log says, call by call."""
+    """Return the expected outcome of each call."""
     first = 1
     expected: list[Any] = []
     for many in calls:

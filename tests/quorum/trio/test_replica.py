@@ -45,7 +45,7 @@ class Counter:
 
     @command
     def when(self, at: Moment = NOW) -> Moment:
-        """What the log says about this command."""
+        """Return this command's index and time."""
         return at
 
     @command(since=2)
@@ -82,7 +82,7 @@ class NewCounter:
 
     @command(name="add", added={"times": 2})
     def count(self, number: int, times: int = 1) -> int:
-        """What was `add`."""
+        """The renamed `add`."""
         self.total += number * times * self.step
         return self.total
 
@@ -150,14 +150,14 @@ async def test_type_checkers_find_wrong_arguments(replicas: list[Replica[Counter
 
 
 async def test_a_method_that_raises_raises_here(replicas, autojump_clock):
-    """As with the plain way."""
+    """The error is the same as with `Server.propose`."""
     with pytest.raises(CommandFailed, match="ValueError: only upwards"):
         await replicas[1].do(Counter.add, -1)
 
 
 @pytest.mark.parametrize("size", [0, 1 << 24])
 async def test_a_command_whose_result_cannot_arrive_was_applied(replicas, autojump_clock, size):
-    """The type of the error says so: whoever tries again would have it twice."""
+    """The error's type says so, because a retry would apply the command twice."""
     with pytest.raises(AppliedWithoutResult, match="was applied, but"):
         await replicas[1].do(Counter.hoard, size)
     assert 1 == await replicas[0].read(lambda counter: counter.total)
@@ -198,7 +198,7 @@ async def test_time_and_index_come_from_the_log(replicas, autojump_clock):
 
 
 async def test_a_command_is_applied_once_when_leaders_fail(nursery, autojump_clock):
-    """Whoever leads is stopped and comes back, again and again, while others add."""
+    """The leader is repeatedly stopped and restarted while clients add numbers."""
     cluster = Cluster(nursery)
     replicas = {name: await cluster.start(name) for name in NAMES}
     done = []
@@ -216,7 +216,7 @@ async def test_a_command_is_applied_once_when_leaders_fail(nursery, autojump_clo
     async with trio.open_nursery() as writers:
         writers.start_soon(add, "ann")
         writers.start_soon(add, "bob")
-        for _ in range(3):  # only cem is stopped: nobody's command is in doubt
+        for _ in range(3):  # only cem is stopped, so no outcome is unknown
             await trio.sleep(0.3)
             await replicas["ann"].server.wait_leader()
             for replica in replicas.values():
@@ -230,7 +230,7 @@ async def test_a_command_is_applied_once_when_leaders_fail(nursery, autojump_clo
 
 
 async def test_everything_ends_when_the_server_has_stopped(nursery, autojump_clock):
-    """Nobody waits for a server that does not come back."""
+    """No caller waits for a server that has stopped."""
     cluster = Cluster(nursery)
     replica = await cluster.start("ann")  # alone: nothing is committed
     errors = []
@@ -263,8 +263,8 @@ async def test_a_session_that_ended_is_replaced(nursery, autojump_clock):
     assert 15 == await replicas[2].read(lambda counter: counter.total)
 
 
-async def test_news_of_a_value_come_as_it_changes(replicas, autojump_clock):
-    """The present one first; what others do is seen, too."""
+async def test_watch_yields_each_changed_value(replicas, autojump_clock):
+    """The watcher gets the current value first, then changes from any server."""
     seen = []
 
     async def look():
@@ -284,7 +284,7 @@ async def test_news_of_a_value_come_as_it_changes(replicas, autojump_clock):
 
 
 async def test_new_commands_wait_for_the_upgrade(replicas, autojump_clock):
-    """Their callers are told how; then they work everywhere."""
+    """The error tells callers how to upgrade; afterwards the commands work everywhere."""
     with pytest.raises(ValueError, match=r"upgrade\(2\)"):
         await replicas[0].do(Counter.reset)
     await replicas[0].do(Counter.add, 5)

@@ -35,7 +35,7 @@ def attempts(*outcomes):
 
 
 async def test_attempts_are_repeated_until_one_succeeds(autojump_clock):
-    """After every error that another attempt can mend."""
+    """Every retryable error leads to another attempt."""
     errors = (
         NotLeader("bob"),
         Overloaded("full"),
