@@ -45,7 +45,7 @@ from catalog.node.persistence import open_record
 from catalog.node.user_events import UserEvents
 from catalog.requests import handlers_of
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import Forwarder, ServerRoute, shuffled
+from catalog.rpc.forward import Forwarder, LeaderHint, ServerRoute, shuffled
 from catalog.rpc.network import Network
 from catalog.server.autopilot_task import Autopilot
 from catalog.server.bootstrap_task import Bootstrap, follow_servers
@@ -186,7 +186,10 @@ def _connect(
         )
     else:
         servers = Forwarder(
-            network.connections, lambda: shuffled(agents.servers.values(), random), **to_others
+            network.connections,
+            lambda: shuffled(agents.servers.values(), random),
+            hint=LeaderHint(network.connections),
+            **to_others,
         )
     elsewhere: DirectWanRoute | IndirectWanRoute
     if wan is not None and pool is not None:

@@ -168,10 +168,11 @@ class Session:
         """Return whether there are any, after a moment in which subscriptions can send the next.
 
         A subscription that got a result does that in its next step. All of these are done after two
-        steps of this task, so their requests leave together, with the next poll.
+        steps of this task, so their requests leave together, with the next poll. The third step
+        lets their readers see the news first.
         """
         self._collecting = True
-        for _ in range(2):
+        for _ in range(3):
             await trio.lowlevel.checkpoint()
         self._collecting = False
         if not self._pending:

@@ -63,7 +63,7 @@ class Client(Catalog):
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self._random)
         self._anyone = Forwarder(
             connections,
-            lambda: [home, *self._others(home)],
+            lambda: [home, *(one for one in self._servers if one != home)],
             hold=hold,
             random=self._random,
         )
@@ -75,9 +75,6 @@ class Client(Catalog):
         route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
         answer: T = unpacked(await route.ask(request))
         return answer
-
-    def _others(self, home: Address) -> list[Address]:
-        return shuffled((one for one in self._servers if one != home), self._random)
 
     async def _wait_restart(self) -> None:
         """See `Blocks._wait_restart`."""
@@ -109,11 +106,12 @@ class Client(Catalog):
             members = unpacked(await self._home.ask(Members(acl_token=self._token)))
         except PermissionDenied:
             return  # the user's own requests report the error
-        self._servers = [
+        servers = [
             parse_address(member.address)
             for member in members
             if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
         ]
+        self._servers = shuffled(servers, self._random)
 
 
 @asynccontextmanager

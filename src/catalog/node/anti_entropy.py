@@ -395,7 +395,8 @@ class AntiEntropy:
 
     async def _write(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
         """Write commands; return the errors by registration."""
-        tokens = {key: one.token for key, one in self.local.registrations.items()}
+        known = self.local.registrations
+        tokens = {key: known[key].token for key, _ in changes if key in known}
         index, errors = await write_changes(self._ask, changes, tokens)
         self._index = max(self._index, index)
         for key in errors.keys() - self._errors.keys():

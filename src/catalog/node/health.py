@@ -114,7 +114,8 @@ class CheckRun:
 
     def _set(self, status: Status, output: str, *, now: float) -> bool:
         before, explained = self.state.status, bool(self.state.output)
-        self.state = replaced(self.state, status=status, output=clip(output))
+        if status is not before or output != self.state.output:
+            self.state = replaced(self.state, status=status, output=clip(output))
         if status is not Status.CRITICAL:
             self._critical_since = inf
         elif before is not Status.CRITICAL:

@@ -82,9 +82,14 @@ class Channel:
         self._waiting_bytes += len(data)
         self._bell.set()
 
+    @property
+    def full(self) -> bool:
+        """True if `room` would wait."""
+        return self._waiting_bytes > WAITING_BYTES_MAX and not self._closed
+
     async def room(self) -> None:
         """Wait until the queue is short enough, or the channel is closed."""
-        while self._waiting_bytes > WAITING_BYTES_MAX and not self._closed:
+        while self.full:
             await self._drained.wait()
 
     async def flush(self) -> None:

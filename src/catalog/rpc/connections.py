@@ -100,9 +100,10 @@ class Connections(ABC):
 class PendingCall:
     """A request that waits for its answer."""
 
+    deadline: float
     answered: trio.Event = field(factory=trio.Event)
     frame: Result | Failure | None = None
-    """`None` although `answered` is set: the connection ended before."""
+    """`None` although `answered` is set: the connection ended, or the deadline has passed."""
 
 
 class Connection:
@@ -117,6 +118,8 @@ class Connection:
         """When the last request ended, and when the first of the pending ones began."""
         self._retired = False
         self._scope = trio.CancelScope()
+        self._timer = trio.CancelScope()
+        """Wakes `_watch`. One timer for all requests is cheaper than one for each."""
         self.ended = trio.Event()
         """Set when the connection has ended."""
 
@@ -142,34 +145,37 @@ class Connection:
     async def call(self, method: str, body: bytes, *, direct: bool, patience: float) -> bytes:
         """Return the body of the answer; raise `ConnectionLost`, or the error that was answered."""
         number = next(self._numbers)
+        now = trio.current_time()
         if not self._pending:
-            self._began = trio.current_time()
-        pending = self._pending[number] = PendingCall()
+            self._began = now
+        pending = self._pending[number] = PendingCall(now + patience)
+        if patience < PING_SECONDS:
+            self._timer.deadline = min(self._timer.deadline, pending.deadline)
         sent = False
         try:
-            with trio.move_on_after(patience):
-                await self._channel.room()
-                if not pending.answered.is_set():
-                    self._channel.put(Call(number, method, direct, body))
-                    sent = True
-                    await pending.answered.wait()
+            if self._channel.full:
+                with trio.move_on_at(pending.deadline):
+                    await self._channel.room()
+            if not (self._channel.full or self.ended.is_set() or pending.answered.is_set()):
+                self._channel.put(Call(number, method, direct, body))
+                sent = True
+                await pending.answered.wait()
         finally:
             del self._pending[number]
             self._used = trio.current_time()
-            if sent and not pending.answered.is_set():
+            if sent and pending.frame is None and not self.ended.is_set():
                 self._channel.put(Cancel(number))
             if self._retired:
                 self.retire()
         if not sent:
             raise Unreachable(f"the agent at {self._address} takes no requests; nothing was sent")
         match pending.frame:
-            case Result(_, answer):
-                return answer
+            case Result():
+                return pending.frame.body
             case Failure(_, code, text):
                 raise raised(code, text)
             case None:
-                if not pending.answered.is_set():
-                    self.retire()  # the agent may hang: the next request tries a new connection
+                self.retire()  # the agent may hang: the next request tries a new connection
                 raise ConnectionLost(
                     f"contact with the agent at {self._address} was lost before it answered: "
                     f"what was asked may have been done or not"
@@ -183,7 +189,7 @@ class Connection:
             async with trio.open_nursery() as nursery:
                 self._scope = nursery.cancel_scope
                 nursery.start_soon(self._channel.write)
-                nursery.start_soon(self._ping)
+                nursery.start_soon(self._watch)
                 while frames := await self._channel.receive():
                     for frame in frames:
                         self._take(frame)
@@ -198,17 +204,25 @@ class Connection:
             with trio.CancelScope(shield=True):
                 await self._channel.close()
 
-    async def _ping(self) -> None:
-        """Ping an agent while a request is pending; raise an error if it does not answer."""
+    async def _watch(self) -> None:
+        """End overdue requests; raise an error if an agent that owes an answer does not run."""
         while True:
-            await trio.sleep(PING_SECONDS)
+            now = trio.current_time()
+            wake = now + PING_SECONDS
+            for pending in self._pending.values():
+                if pending.deadline <= now:
+                    pending.answered.set()
+                elif pending.deadline < wake:
+                    wake = pending.deadline
+            with trio.move_on_at(wake) as self._timer:
+                await trio.sleep_forever()
             if self.silence >= 4 * PING_SECONDS:
                 raise trio.TooSlowError("the agent does not respond")
             if self.silence >= PING_SECONDS:
                 self._channel.put(Ping(0))
 
     def _take(self, frame: Frame) -> None:
-        if not isinstance(frame, Result | Failure):
+        if not isinstance(frame, (Result, Failure)):
             raise ProtocolError(f"the agent sent a {type(frame).__name__} instead of an answer")
         pending = self._pending.get(frame.id)  # absent: the caller gave up
         if pending is not None and not pending.answered.is_set():

@@ -11,6 +11,7 @@ is only sent again if it is `REPEATABLE`; otherwise the caller gets `Indetermina
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from math import inf
 from random import Random
 from typing import Any, Final, Protocol
@@ -19,10 +20,10 @@ import trio
 
 import quorum
 from catalog.errors import Busy, CatalogError, Indeterminate, NoLeader, NoServers, ProtocolError
-from catalog.requests import Answerer, Consistency, Handler, Request
+from catalog.requests import Answerer, Consistency, Handler, Peers, Request
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
-from quorumkit.addresses import Address
+from quorumkit.addresses import Address, parse_address
 from quorumkit.backoff import pauses
 
 PATIENCE_SECONDS: Final = 5.0
@@ -34,6 +35,9 @@ STAY_SECONDS: Final = 120.0
 """After this time the server to ask is chosen anew, so that restarted servers get their share."""
 PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause between two attempts."""
+HINT_SECONDS: Final = 1.0
+HINT_WRITES_MIN: Final = 6
+"""An agent with this many writes within that time sends the rest of them to the leader."""
 
 
 class Route(Protocol):
@@ -48,13 +52,15 @@ class Hold:
 
     def __init__(self, seconds: float, random: Random) -> None:
         self._deadline = trio.current_time() + seconds
-        self._pauses = pauses(*PAUSE_SECONDS, random)
+        self._random = random
+        self._pauses: Iterator[float] | None = None
 
     async def pause(self, error: CatalogError) -> None:
         """Wait before the next attempt, or raise this error if the time is up."""
         remaining = self._deadline - trio.current_time()
         if remaining <= 0:
             raise error
+        self._pauses = self._pauses or pauses(*PAUSE_SECONDS, self._random)
         await trio.sleep(min(remaining, next(self._pauses)))
 
 
@@ -168,6 +174,34 @@ def shuffled(addresses: Iterable[Address], random: Random) -> list[Address]:
     return found
 
 
+class LeaderHint:
+    """The leader's address for an agent that writes a lot, which saves its writes one hop.
+
+    Quiet agents stay with their server, so that the leader needs no connection to each of them. A
+    wrong hint does no harm, because every server forwards to the leader.
+    """
+
+    def __init__(self, connections: Connections) -> None:
+        self._connections = connections
+        self._leader: Address | None = None
+        self._writes = 0
+        self._until = -inf
+
+    async def for_write(self, server: Address) -> Address | None:
+        """Count a write, and return the leader if it is known; `server` may be asked for it."""
+        now = trio.current_time()
+        if now >= self._until:
+            self._leader, self._writes, self._until = None, 0, now + HINT_SECONDS
+        self._writes += 1
+        if self._writes == HINT_WRITES_MIN:
+            with trio.move_on_at(self._until), suppress(CatalogError):
+                peers = Peers(Consistency.STALE)
+                report = await self._connections.call(server, peers, patience=PATIENCE_SECONDS)
+                found = (one.address for one in report.peers if one.leader and one.address)
+                self._leader = next(map(parse_address, found), None)
+        return self._leader
+
+
 class Forwarder:
     """Forwards requests to one of several agents: always the same one while it answers."""
 
@@ -179,7 +213,9 @@ class Forwarder:
         hold: float,
         random: Random,
         detour: float = DETOUR_SECONDS,
+        hint: LeaderHint | None = None,
     ) -> None:
+        self._hint = hint
         self._connections = connections
         self._candidates = candidates
         """Returns the agents to ask, the best first."""
@@ -202,11 +238,14 @@ class Forwarder:
         patience = self._hold + request.patience + PATIENCE_SECONDS
         if request.datacenter:
             patience += self._detour
+        leader = None
+        if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
+            leader = await self._hint.for_write(self._current)
         while True:
             error = NoServers("no server is known: see that this agent has joined a cluster")
             if trio.current_time() >= self._until:
                 self._current, self._until = None, inf
-            for address in self._in_order():
+            for address in self._in_order(leader or self._current):
                 try:
                     answer = await self._connections.fetch(address, request, patience=patience)
                 except Unreachable as unreachable:
@@ -219,7 +258,7 @@ class Forwarder:
                     self._leaderless, self._current = address, None
                     raise
                 else:
-                    if address != self._current:
+                    if address not in (self._current, leader):
                         self._current = address
                         self._until = trio.current_time() + STAY_SECONDS
                     return answer
@@ -227,12 +266,12 @@ class Forwarder:
                     self._current = None
             await held.pause(error)
 
-    def _in_order(self) -> Iterator[Address]:
-        """Yield the agents to ask: first the one that answered last, last those in doubt."""
-        candidates, current = list(self._candidates()), self._current
-        if current in candidates and not self._connections.in_doubt(current):
-            candidates.remove(current)
-            yield current
+    def _in_order(self, preferred: Address | None) -> Iterator[Address]:
+        """Yield the agents to ask: first the preferred one, last those in doubt."""
+        candidates = list(self._candidates())
+        if preferred in candidates and not self._connections.in_doubt(preferred):
+            candidates.remove(preferred)
+            yield preferred
 
         def rank(address: Address) -> tuple[bool, bool]:
             return self._connections.in_doubt(address), address == self._leaderless

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Any, Final, TypeAlias
 
 import cbor2
-from attrs import frozen
+from attrs import define
 
 from catalog.errors import ProtocolError
 from catalog.values.wire import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
@@ -30,7 +30,7 @@ ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX + 4096
 LENGTH_BYTES: Final = 4
 
 
-@frozen
+@define
 class Hello:
     """The handshake: the first frame that each side sends."""
 
@@ -41,7 +41,7 @@ class Hello:
     """The name of the agent; empty: the caller is a client."""
 
 
-@frozen
+@define
 class Call:
     """A request."""
 
@@ -53,21 +53,21 @@ class Call:
     body: bytes
 
 
-@frozen
+@define
 class Cancel:
     """The caller no longer needs the answer to this call."""
 
     id: int
 
 
-@frozen
+@define
 class Ping:
     """A check whether the other end is alive; the answer is an empty `Result`."""
 
     id: int
 
 
-@frozen
+@define
 class Result:
     """The answer to a call."""
 
@@ -75,7 +75,7 @@ class Result:
     body: bytes
 
 
-@frozen
+@define
 class Failure:
     """A call failed."""
 

@@ -1,8 +1,8 @@
 """The answering end of requests between agents.
 
 Invalid input only harms its own connection: it is closed, with one line in the log. Each request
-runs as a task of its own, and its answer leaves when it is ready, so a request that waits for a
-change delays no other. The number of connections is limited, in all and from one host, and so is
+that has to wait gets a task of its own, and its answer leaves when it is ready, so that it
+delays no other request. The number of connections is limited, in all and from one host, and so is
 the number of requests on each. Requests that may wait have a limit of their own: each costs a
 little memory and no work, and a client agent forwards those of all its users by one connection.
 Requests for another data centre, which may be out of reach, count as such.
@@ -11,10 +11,12 @@ Requests for another data centre, which may be out of reach, count as such.
 from __future__ import annotations
 
 import logging
+import types
 from collections import Counter
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any, Protocol
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from typing import Any, Protocol, TypeAlias
 
 import trio
 
@@ -52,14 +54,19 @@ WAITING_TOTAL_MAX = 131_072
 GREETING_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 300.0
 """A connection that is idle for this time is closed."""
-
-
+CACHED_REQUESTS_MAX = 2048
+CACHED_BYTES_MAX = 128
+"""Heartbeats and lookups repeat, so requests up to this size are decoded and validated once."""
 TLS_REQUIRED = (
     "the agent requires TLS: give the command --config, or --tls-ca, --tls-cert and --tls-key; "
     "give connect() trust=Trust(ca, cert, key)"
 )
 HELLO_BYTES_MAX = 1024
 """Size of the handshake of a caller that should use TLS and does not."""
+
+
+Admitted: TypeAlias = tuple[Call, Request[Any], trio.CancelScope]
+"""A call that is to be answered, with its request and the scope that `Cancel` cancels."""
 
 
 class Answer(Protocol):
@@ -122,8 +129,7 @@ class Serving:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
                 checked = partial(_answer_by_role, answer, secure)
-                await Calls(channel, checked, nursery, self._waiting, self._datacenter).run()
-                nursery.cancel_scope.cancel()
+                Calls(channel, checked, nursery, self._waiting, self._datacenter).start()
         except* FAULTS as group:
             error = first_error(group)
             level = logging.WARNING if isinstance(error, ProtocolError) else logging.DEBUG
@@ -223,13 +229,30 @@ class Calls:
         self._waiting_in_all = waiting
         self._datacenter = datacenter
 
-    async def run(self) -> None:
-        """Accept calls until the caller closes the connection, or is idle for too long."""
+    def start(self) -> None:
+        """Accept calls; cancel the nursery when the caller disconnects, or is idle for too long."""
         self._nursery.start_soon(self._end_if_idle)
-        while frames := await self._channel.receive():
-            for frame in frames:
-                self._take(frame)
+        self._start_reader()
+
+    def _start_reader(self) -> None:
+        self._nursery.start_soon(self._read, name="catalog.rpc.serving")
+
+    async def _read(self) -> None:
+        """Read and answer calls. If one has to wait, it keeps this task, and a new task reads.
+
+        Heartbeats and stale reads never wait, and cost less than starting a task would.
+        """
+        while True:
             await self._channel.room()
+            frames = await self._channel.receive()
+            if not frames:
+                self._nursery.cancel_scope.cancel()
+                return
+            calls = list(filter(None, map(self._take, frames)))
+            for call in calls[1:]:
+                self._nursery.start_soon(self._answer, *call)
+            if calls and await _watch_waiting(self._answer(*calls[0]), self._start_reader):
+                return
 
     async def _end_if_idle(self) -> None:
         while True:
@@ -238,10 +261,10 @@ class Calls:
             if idle >= IDLE_SECONDS_MAX and not self._under_way:
                 self._nursery.cancel_scope.cancel()
 
-    def _take(self, frame: Frame) -> None:
+    def _take(self, frame: Frame) -> Admitted | None:
         match frame:
             case Call():
-                self._begin(frame)
+                return self._begin(frame)
             case Ping(number):
                 self._channel.put(Result(number, b""))
             case Cancel(number):
@@ -249,8 +272,9 @@ class Calls:
                     scope.cancel()
             case _:
                 raise ProtocolError(f"a caller does not send {type(frame).__name__} frames")
+        return None
 
-    def _begin(self, call: Call) -> None:
+    def _begin(self, call: Call) -> Admitted | None:
         if call.id in self._under_way:
             raise ProtocolError(f"two calls have the number {call.id}")
         scope = trio.CancelScope()
@@ -260,9 +284,9 @@ class Calls:
             self._admit(call.id, scope, waits=leaves or request.patience > 0)
         except CatalogError as error:
             self._channel.put(Failure(call.id, *fault_of(error)))
-        else:
-            self._under_way[call.id] = scope
-            self._nursery.start_soon(self._answer, call, request, scope)
+            return None
+        self._under_way[call.id] = scope
+        return call, request, scope
 
     def _admit(self, number: int, scope: trio.CancelScope, *, waits: bool) -> None:
         """Raise `Busy` if there are too many active requests."""
@@ -305,12 +329,35 @@ class Calls:
                 return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
 
 
+@types.coroutine
+def _watch_waiting(
+    work: Coroutine[Any, Any, None], on_wait: Callable[[], None]
+) -> Generator[Any, Any, bool]:
+    """Await `work`, and call `on_wait` before it first suspends; return whether it did."""
+    waited = False
+    with suppress(StopIteration):
+        to_trio = work.send(None)
+        waited = True
+        on_wait()
+        while True:
+            to_trio = work.send((yield to_trio))  # trio sends errors too; it never throws them
+    return waited
+
+
 def _request_of(call: Call) -> Request[Any]:
-    kind = REQUESTS.get(call.method)
+    decode = _decode_once if len(call.body) <= CACHED_BYTES_MAX else _decode
+    return decode(call.method, call.body)
+
+
+def _decode(method: str, body: bytes) -> Request[Any]:
+    kind = REQUESTS.get(method)
     if kind is None:
-        raise ProtocolError(f"there is no request {call.method[:40]!r}")
-    request: Request[Any] = loads(call.body, kind, validate=True)
+        raise ProtocolError(f"there is no request {method[:40]!r}")
+    request: Request[Any] = loads(body, kind, validate=True)
     return request
+
+
+_decode_once = lru_cache(CACHED_REQUESTS_MAX)(_decode)
 
 
 def _host_of(stream: trio.SocketStream) -> str:

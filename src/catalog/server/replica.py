@@ -111,8 +111,7 @@ class Replica:
                 found = await self._wait_above(read, read.after, found)
             age = self.age
         value, index, _ = found
-        leader = self.server.statistics().leader is not None
-        return Reply(value, index, age, known_leader=leader)
+        return Reply(value, index, age, known_leader=self.server.leader is not None)
 
     async def _wait_above(self, read: Read[Any], after: int, found: Found) -> Found:
         """Return what a read finds once its index is above `after`, or may have gone back."""

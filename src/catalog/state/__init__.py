@@ -172,7 +172,7 @@ class Registry:
             tag: return only instances with this tag.
 
         """
-        return self._tables.services.view(name).select(healthy=healthy, tag=tag)
+        return self._tables.services.view(name, healthy=healthy).select(tag=tag)
 
     def node(self, name: str) -> NodeView | None:
         """Return a node with its instances, or `None` if it is not in the catalog."""

@@ -56,9 +56,9 @@ def find(tables: Tables, read: Read[Any]) -> Found:
 
 
 def _lookup(tables: Tables, read: Lookup) -> Found:
-    view = tables.services.view(read.name)
+    view = tables.services.view(read.name, healthy=read.healthy)
     topics: tuple[Topic, ...] = (("service", read.name),)
-    found = view.select(healthy=read.healthy, tag=read.tag)
+    found = view.select(tag=read.tag)
     if read.node_meta:
         here = tuple(one for one in found.instances if has_meta(one.node, read.node_meta))
         found = View(view.index, view.name, here)

@@ -87,7 +87,7 @@ class ServiceTable:
     _node_extinction: int = 0
     """Index of the last deregistration of a node."""
     _status_indexes: dict[Status, int] = Factory(lambda: dict.fromkeys(Status, 0))
-    _views: dict[str, View] = Factory(dict)
+    _views: dict[tuple[str, bool], View] = Factory(dict)
     """Results of `view`, until the service changes."""
     _tags: dict[str, tuple[str, ...]] = Factory(dict)
     """The tags of each service, until it changes."""
@@ -248,15 +248,15 @@ class ServiceTable:
 
     # Reads.
 
-    def view(self, name: str) -> View:
-        """Return all instances of a service."""
-        view = self._views.get(name)
+    def view(self, name: str, *, healthy: bool = False) -> View:
+        """Return the instances of a service: the same object until it changes."""
+        view = self._views.get((name, healthy))
         if view is None:
             instances = self._by_name.get(name, {})
-            index = self.service_index(name)
-            view = View(index, name, tuple(instances[key] for key in sorted(instances)))
+            ordered = tuple(instances[key] for key in sorted(instances))
+            view = View(self.service_index(name), name, ordered).select(healthy=healthy)
             if instances:  # unknown names must not fill the memory
-                self._views[name] = view
+                self._views[name, healthy] = view
         return view
 
     def service_index(self, name: str) -> int:
@@ -393,7 +393,8 @@ class ServiceTable:
         return tags
 
     def _index_by_name(self, name: str, change: Change) -> None:
-        self._views.pop(name, None)
+        self._views.pop((name, False), None)
+        self._views.pop((name, True), None)
         self._tags.pop(name, None)
         instances = self._by_name.setdefault(name, {})
         if change.kind is not ChangeKind.REMOVED:

@@ -49,6 +49,8 @@ class Status(enum.Enum):
     WARNING = "warning"
     CRITICAL = "critical"
 
+    __hash__ = object.__hash__  # that of `Enum` is a Python function, and statuses are often keys
+
 
 SEVERITY = {Status.PASSING: 0, Status.WARNING: 1, Status.CRITICAL: 2}
 

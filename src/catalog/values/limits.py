@@ -212,6 +212,8 @@ def check_extensions(
     self: object, attribute: Attribute[Any], value: Mapping[object, object]
 ) -> None:
     """Refuse extensions that are too large, or not a mapping of str to str."""
+    if not value:
+        return
     where = _where(self, attribute)
     if len(value) > EXTENSIONS_MAX:
         raise ValueError(f"{where} has {len(value)} entries, at most {EXTENSIONS_MAX} are allowed")
@@ -226,6 +228,8 @@ def check_extensions(
 
 def check_meta(self: object, attribute: Attribute[Any], value: Mapping[object, object]) -> None:
     """Refuse metadata that is too large, or not a mapping of str to str."""
+    if not value:
+        return
     where = _where(self, attribute)
     if len(value) > META_PAIRS_MAX:
         raise ValueError(f"{where} has {len(value)} pairs, at most {META_PAIRS_MAX} are kept")
@@ -247,7 +251,7 @@ def seconds(value: object) -> Any:
     """Return a number of seconds as a float; `None` stays."""
     if value is None:
         return None
-    if isinstance(value, bool) or not isinstance(value, int | float):
+    if isinstance(value, bool) or not isinstance(value, (float, int)):
         raise TypeError(f"a duration must be a number of seconds, not {value!r}")
     if not math.isfinite(value):
         raise ValueError(f"a duration must be finite, not {value}")
@@ -274,7 +278,7 @@ def floats(value: Iterable[float]) -> tuple[float, ...]:
 
 def sealed(value: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a read-only copy, sorted by name, so that equal mappings have equal encodings."""
-    if not isinstance(value, Mapping):
+    if not isinstance(value, (dict, Mapping)):  # the test for a dict is much faster
         raise TypeError(f"expected a mapping by name, not {value!r}")
     if not value:
         return EMPTY

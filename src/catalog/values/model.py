@@ -117,6 +117,7 @@ class ServiceAddress:
 
 
 EVEN = Weights()
+PASSING = Status.PASSING
 
 
 @frozen
@@ -266,13 +267,16 @@ class Instance:
     @property
     def all_checks(self) -> tuple[CheckState, ...]:
         """The checks of the node, with its health first, and then those of the service."""
-        gossip = () if self.node_health is None else (self.node_health,)
-        return (*gossip, *self.node_checks, *self.checks)
+        checks = self.node_checks + self.checks
+        return checks if self.node_health is None else (self.node_health, *checks)
 
     @property
     def healthy(self) -> bool:
         """True if new clients may use the instance: all checks pass, and it is not drained."""
-        return self.status is Status.PASSING and not self.service.terminating
+        for state in self.all_checks:
+            if state.status is not PASSING:
+                return False
+        return not self.service.terminating
 
     @property
     def kept(self) -> bool:

@@ -55,7 +55,7 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
         value: Any = _new(kind)
         for name, plain in data.items():
             hook, type_ = hooks[name]
-            _set(value, name, hook(plain, type_))
+            _set(value, name, plain if plain.__class__ is type_ else hook(plain, type_))
         if len(data) < len(defaults):
             for name, default, make in defaults:
                 if name not in data:

@@ -21,7 +21,7 @@ from __future__ import annotations
 import io
 import re
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache
+from functools import cache
 from types import MappingProxyType
 from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, overload
 
@@ -36,7 +36,7 @@ from catalog.values import model
 from catalog.values.access import AccessCommand
 from catalog.values.commands import Command, Operation, Step
 from catalog.values.limits import EMPTY
-from catalog.values.model import Check, Instance, Update
+from catalog.values.model import Check, Instance, Update, View
 from catalog.values.results import Value
 from catalog.values.unchecked import structure_hook
 
@@ -47,10 +47,10 @@ COMMAND_BYTES_MAX: Final = 1024 * 1024
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size of any other message between agents: a view of about 30,000 instances."""
 
-REMEMBERED_MAX: Final = 4096
-"""The size of the encode and decode caches, in values of each kind."""
-REMEMBERED_BYTES_MAX: Final = 16 * 1024
-"""Larger encodings are not cached. The instances of a large service are cached separately."""
+NULL: Final = cbor2.dumps(None)
+"""The result of most requests to an agent, such as heartbeats."""
+CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
+"""Size of the encodings in one cache; the decoded values take about five times as much."""
 
 LogCommand: TypeAlias = Command | AccessCommand
 """Everything that a log entry can contain."""
@@ -94,6 +94,8 @@ def dumps(value: object, kind: Any = None, *, bytes_max: int = MESSAGE_BYTES_MAX
         ProtocolError: the value is too large, or it has text that is not valid Unicode.
 
     """
+    if value is None and kind is None:
+        return NULL
     try:
         plain = _trusting().unstructure(value, unstructure_as=kind)
         data = cbor2.dumps(plain)
@@ -128,6 +130,8 @@ def loads(
     """
     if len(data) > bytes_max:
         raise ProtocolError(f"{len(data)} bytes for {_name(kind)}; the limit is {bytes_max}")
+    if kind is None and data == NULL:
+        return None
     stream = io.BytesIO(data)
     try:
         value = (_validating() if validate else _trusting()).structure(cbor2.load(stream), kind)
@@ -251,34 +255,50 @@ def _structure_command(value: object, _: Any) -> EncodedCommand:
     return EncodedCommand(value)
 
 
+class Cache(dict[Any, Any]):
+    """Values with their encodings; it is emptied when these exceed `CACHE_BYTES_MAX`."""
+
+    _size = 0
+
+    def add(self, key: object, value: object, size: int) -> None:
+        """Keep a value whose encoding has `size` bytes, unless it would displace too many."""
+        if size > CACHE_BYTES_MAX // 8:
+            return
+        self._size += size
+        if self._size > CACHE_BYTES_MAX:
+            self.clear()
+            self._size = size
+        self[key] = value
+
+
 def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
     """Embed values of this kind as bytes that are made once, and read once while they are equal.
 
     They are immutable, and most of them are sent to many readers.
     """
     plain, structure = converter.get_unstructure_hook(kind), converter.get_structure_hook(kind)
-    encodings: dict[int, tuple[object, bytes]] = {}
-    """By the identity of the value, which stays valid because the value is kept."""
+    encodings, values = Cache(), Cache()
 
-    def encoded(value: object) -> bytes:
+    def encoded(value: object) -> Any:
         if (known := encodings.get(id(value))) is not None:
             return known[1]
         data = cbor2.dumps(plain(value))
-        if len(data) <= REMEMBERED_BYTES_MAX:
-            if len(encodings) >= REMEMBERED_MAX:
-                encodings.clear()
-            encodings[id(value)] = value, data
+        encodings.add(id(value), (value, data), len(data))  # keeping the value keeps its ID valid
         return data
 
-    remembered = lru_cache(REMEMBERED_MAX)(lambda data: loads(data, kind))
+    def decoded(data: Any, _: Any) -> Any:
+        if data.__class__ is not bytes:
+            return structure(data, kind)
+        if (value := values.get(data)) is None:
+            value = loads(data, kind)
+            values.add(data, value, len(data))
+        return value
 
-    def decoded(value: Any, _: Any) -> Any:
-        if value.__class__ is not bytes:
-            return structure(value, kind)
-        return remembered(value) if len(value) <= REMEMBERED_BYTES_MAX else loads(value, kind)
-
-    converter.register_unstructure_hook(kind, encoded)
-    converter.register_structure_hook(kind, decoded)
+    converter.register_unstructure_hook_func(lambda other: other == kind, encoded)
+    if isinstance(kind, type):  # by a predicate, because subclasses have more fields
+        converter.register_structure_hook_func(lambda other: other is kind, decoded)
+    else:
+        converter.register_structure_hook(kind, decoded)
 
 
 def _is_tuple(kind: Any) -> bool:
@@ -313,7 +333,7 @@ def _converter(*, validate: bool) -> Cbor2Converter:
     converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)
     for union in UNIONS:
         configure_tagged_union(union, converter, tag_generator=TAGS.__getitem__, tag_name="type")
-    for kind in (Instance, Update):
+    for kind in (Instance, Update, View):
         _encode_once(kind, converter)
     hook = converter.get_structure_hook(Check)
     converter.register_structure_hook_func(

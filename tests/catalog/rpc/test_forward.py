@@ -10,9 +10,16 @@ import trio
 
 import quorum
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
-from catalog.requests import Consistency, Get, ReadSnapshot, Write
+from catalog.requests import Consistency, Get, Peer, PeersReport, ReadSnapshot, Write
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
-from catalog.rpc.forward import Forwarder, ServerRoute, shuffled
+from catalog.rpc.forward import (
+    HINT_SECONDS,
+    HINT_WRITES_MIN,
+    Forwarder,
+    LeaderHint,
+    ServerRoute,
+    shuffled,
+)
 from catalog.values.commands import Applied, PutKey
 
 WRITE = Write(PutKey("k", b"v"))
@@ -41,6 +48,9 @@ class Script:
 
     def in_doubt(self, _address) -> bool:
         return False
+
+    async def call(self, address, request, *, patience):
+        return PeersReport(1, (Peer("b", "b:1", voter=True, leader=True),))
 
     async def fetch(self, address, request, *, direct=False, patience):
         await trio.sleep(0.001)
@@ -235,3 +245,19 @@ async def test_a_client_without_servers_says_so(autojump_clock):
         await remote(Script(DONE)).ask(READ)
     with pytest.raises(NoServers, match="gone"):
         await remote(Script(Unreachable("gone")), A, B).ask(READ)
+
+
+async def test_only_a_busy_agent_writes_to_the_leader(autojump_clock):
+    """Reads stay with its server, and so do writes if the leader is gone, or after a pause."""
+    connections: Any = Script(DONE)
+    hint = LeaderHint(connections)
+    route = Forwarder(connections, lambda: (A, B), hold=7.0, random=Random(1), hint=hint)
+    for _ in range(HINT_WRITES_MIN + 1):
+        await route.ask(WRITE)
+    await route.ask(READ)
+    connections.answers = [Unreachable("gone"), DONE]
+    await route.ask(WRITE)
+    await trio.sleep(HINT_SECONDS)
+    await route.ask(WRITE)
+
+    assert [A] * HINT_WRITES_MIN + [B, A, B, A, A] == [one for one, _ in connections.asked]

@@ -356,3 +356,21 @@ def test_text_that_is_not_unicode_is_refused() -> None:
     """A lone surrogate has no UTF-8; the caller learns it before anything is sent."""
     with pytest.raises(ProtocolError, match="cannot encode"):
         wire.encode(PutKey("\ud800", b""))
+
+
+def test_equal_views_are_decoded_once():
+    """Readers of an unchanged service share one object."""
+    data = wire.dumps(model.View(9, "web", (INSTANCE,)))
+
+    assert wire.loads(data, model.View) is wire.loads(data, model.View)
+
+
+def test_the_caches_of_encodings_are_limited_in_bytes():
+    """A very large value is not kept at all."""
+    cache = wire.Cache()
+    for number in range(100):
+        cache.add(number, None, wire.CACHE_BYTES_MAX // 10)
+        assert len(cache) <= 10
+    cache.add("large", None, wire.CACHE_BYTES_MAX)
+
+    assert "large" not in cache

@@ -9,14 +9,23 @@ to that program.
 from __future__ import annotations
 
 import ctypes
+import gc
 from collections.abc import Callable
 from typing import Final
 
 import trio
 
-__all__ = ["keep_trimming", "trim"]
+__all__ = ["keep_trimming", "trim", "tune_collector"]
 
 PAUSE_SECONDS: Final = 10.0
+YOUNG_OBJECTS_MAX: Final = 10_000
+"""Python's default of 700 starts the garbage collector every few requests."""
+
+
+def tune_collector() -> None:
+    """Make the garbage collector run less often, and skip the modules that are loaded by now."""
+    gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS_MAX)
 
 
 async def keep_trimming() -> None:

@@ -26,7 +26,7 @@ from catalog.interfaces.cli.exit_status import (
 )
 from catalog.interfaces.cli.interfaces import Interfaces
 from catalog.interfaces.cli.logs import start_logging
-from catalog.interfaces.cli.memory import keep_trimming
+from catalog.interfaces.cli.memory import keep_trimming, tune_collector
 from catalog.interfaces.cli.reload import apply, register
 from catalog.interfaces.dns.settings import DnsSettings
 from quorum.errors import QuorumError
@@ -50,6 +50,7 @@ def run(options: argparse.Namespace) -> int:
         settings.http, settings.dns, settings.dns_settings, settings.http_settings, settings.https
     )
     interfaces.check()
+    tune_collector()
     run = Run(settings, options.config, interfaces)
     try:
         trio.run(run.serve)
