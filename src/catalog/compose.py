@@ -30,7 +30,7 @@ from catalog.access.audit import Audit, open_audit
 from catalog.access.control import AccessControl
 from catalog.access.server import AccessServer
 from catalog.agent import Agent, Parts
-from catalog.config.agent import AgentConfig
+from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.config.tls import Trust
 from catalog.errors import AgentFailed, StartError
 from catalog.node.anti_entropy import AntiEntropy
@@ -42,6 +42,7 @@ from catalog.node.keyring import load_keyring
 from catalog.node.local import NODE
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import open_record
+from catalog.node.raft_cluster import RaftCluster
 from catalog.node.user_events import UserEvents
 from catalog.requests import handlers_of
 from catalog.rpc.dispatch import Dispatcher
@@ -75,6 +76,7 @@ async def compose(
     *,
     wan: Network | None = None,
     trust: Trust | None = None,
+    discover: rumor.Discovery | None = None,
     random: Random | None = None,
     machine: Callable[[], RestorableRegistry] = RestorableRegistry,
 ) -> AsyncIterator[Agent]:
@@ -86,6 +88,7 @@ async def compose(
         home: its disk.
         wan: its transports in the WAN gossip pool; `None`: it is not in it.
         trust: the certificates that `Agent.renew_certificates` reads again.
+        discover: returns more addresses to join.
         random: the source of all random decisions.
         machine: makes the replicated state machine.
 
@@ -122,7 +125,7 @@ async def compose(
         )
         _answer(parts, agent, events)
 
-        await join_cluster(config, gossip, network.connections, home.founding)
+        await join_cluster(config, gossip, network.connections, home.founding, discover)
         await agent.unique_name.check()
         nursery.start_soon(agent.unique_name.run)
         nursery.start_soon(events.run)
@@ -143,6 +146,7 @@ def _open_gossip(
         meta=meta,
         config=config.gossip,
         cluster=config.pool,
+        cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
         keyring=load_keyring(config),
         random=Random(random.getrandbits(64)),
     )
@@ -155,6 +159,7 @@ def _open_wan_gossip(
         wan_name(config.name, config.datacenter),
         config=config.gossip_wan,
         cluster=config.pool_wan,
+        cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
         keyring=load_keyring(config, wan=True),
         snapshot=None if config.data_dir is None else config.data_dir / WAN_MEMBERS,
         rejoin_after_leave=True,
@@ -174,7 +179,7 @@ def _connect(
     audit: Audit,
 ) -> Parts:
     """Make the parts that all agents have."""
-    agents = KnownAgents(gossip)
+    agents = KnownAgents(gossip, RaftCluster(config))
     to_others: dict[str, Any] = {"hold": config.hold, "random": random}
     servers: ServerRoute | Forwarder
     if config.server:

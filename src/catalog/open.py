@@ -34,11 +34,16 @@ log = logging.getLogger("catalog")
 
 
 @asynccontextmanager
-async def open_catalog(config: AgentConfig) -> AsyncIterator[Agent]:
+async def open_catalog(
+    config: AgentConfig, *, discover: rumor.Discovery | None = None
+) -> AsyncIterator[Agent]:
     """Run an agent until the block ends.
 
     A server is ready before its cluster is founded: requests are held for `config.hold` seconds.
     Use `Agent.wait_leader` to wait for longer.
+
+    `discover` is an async function that returns more addresses to join, for example from the API of
+    a cloud. It is called at each attempt.
 
     Raises:
         StartError: the agent cannot start: its port is in use, its directory belongs to another
@@ -57,7 +62,7 @@ async def open_catalog(config: AgentConfig) -> AsyncIterator[Agent]:
         if config.bind_wan is not None:
             wan = await stack.enter_async_context(_open_wan(config, config.bind_wan, trust))
             config = evolve(config, advertise_wan=format_address(wan.address))
-        agent = compose(config, network, home, wan=wan, trust=trust)
+        agent = compose(config, network, home, wan=wan, trust=trust, discover=discover)
         yield await stack.enter_async_context(agent)
 
 

@@ -48,3 +48,8 @@ def format_address(address: Address) -> str:
     """Return `host:port`, the inverse of `parse_address`."""
     host, port = address
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def is_srv_name(text: str) -> bool:
+    """Return true for the name of DNS SRV records, such as `_gossip._tcp.example.org`."""
+    return text.startswith("_") and ":" not in text

@@ -20,7 +20,7 @@ from zlib import crc32
 
 import trio
 
-from quorumkit.addresses import check_address, format_address, parse_address
+from quorumkit.addresses import check_address, format_address, is_srv_name, parse_address
 from quorumkit.listeners import plain_host
 from rumor.core.messages import Address
 from rumor.errors import ConfigError
@@ -38,8 +38,8 @@ RESOLVE_SECONDS: Final = 5.0
 ADDRESSES_MAX: Final = 1_024
 """Addresses of one seed; more are ignored."""
 
-DEPTH_MAX: Final = 2
-"""A discovery function may return names of services, whose records are host names."""
+STRAGGLER_SECONDS: Final = 2.0
+"""Limit for the other host names of a seed, once one of them is resolved."""
 
 
 class ResolveError(Exception):
@@ -52,7 +52,7 @@ def check_seed(seed: Seed) -> Seed:
         return seed
     try:
         if isinstance(seed, str):
-            if not _is_service(seed):
+            if not is_srv_name(seed):
                 parse_address(seed)
         elif [type(part) for part in seed] == [str, int]:
             check_address(*seed)
@@ -84,34 +84,33 @@ async def resolve(seed: Seed) -> list[Address]:
     """
     try:
         with trio.fail_after(RESOLVE_SECONDS):
-            found = await _resolve(seed, DEPTH_MAX)
+            found = await _resolve(seed)
     except trio.TooSlowError:
         raise ResolveError(f"not resolved within {RESOLVE_SECONDS:g} s") from None
     return list(dict.fromkeys(found))[:ADDRESSES_MAX]
 
 
-async def _resolve(seed: Seed, depth: int) -> list[Address]:
+async def _resolve(seed: Seed) -> list[Address]:
     if callable(seed):
-        seeds = await _discover(seed)
-    elif isinstance(seed, str) and _is_service(seed):
-        seeds = await _look_up_service(seed)
-    else:
-        return await _look_up_host(parse_address(seed) if isinstance(seed, str) else seed)
-    if depth == 0:
-        raise ResolveError("it refers to other seeds too many times")
-    return await _resolve_any(seeds, depth - 1)
+        return await _resolve_any(await _discover(seed))
+    if isinstance(seed, str) and is_srv_name(seed):
+        return await _resolve_any(await _look_up_service(seed))
+    return await _look_up_host(parse_address(seed) if isinstance(seed, str) else seed)
 
 
-async def _resolve_any(seeds: Iterable[Seed], depth: int) -> list[Address]:
+async def _resolve_any(seeds: Iterable[Seed]) -> list[Address]:
     """Resolve several seeds in parallel; fail only if none has an address."""
     found: list[Address] = []
     problems: list[str] = []
 
     async def one(seed: Seed) -> None:
         try:
-            found.extend(await _resolve(seed, depth))
+            found.extend(await _resolve(seed))
         except ResolveError as error:
             problems.append(f"{seed_text(seed)}: {error}")
+        else:
+            scope = nursery.cancel_scope
+            scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_SECONDS)
 
     async with trio.open_nursery() as nursery:
         for seed in seeds:
@@ -123,7 +122,7 @@ async def _resolve_any(seeds: Iterable[Seed], depth: int) -> list[Address]:
 
 async def _discover(discovery: Discovery) -> list[Seed]:
     try:
-        return [check_seed(seed) for seed in await discovery()]
+        return [check_seed(seed) for seed in await discovery() if not callable(seed)]
     except Exception as error:
         raise ResolveError(f"{type(error).__name__}: {error}") from error
 
@@ -136,11 +135,6 @@ async def _look_up_host(address: Address) -> list[Address]:
     return [(plain_host(str(each[4][0])), int(each[4][1])) for each in found]
 
 
-def _is_service(text: str) -> bool:
-    """Return true for names such as `_gossip._tcp.example.org`."""
-    return text.startswith("_") and ":" not in text
-
-
 async def _look_up_service(name: str) -> list[Seed]:
     """Return host and port of each SRV record, those with the best priority first."""
     try:
@@ -149,7 +143,7 @@ async def _look_up_service(name: str) -> list[Seed]:
     except ImportError as error:
         raise ResolveError("SRV records need the extra: pip install 'quorumkit[dns]'") from error
     try:
-        answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=RESOLVE_SECONDS)
+        answer = await dns.asyncresolver.resolve(name, "SRV", lifetime=RESOLVE_SECONDS, search=True)
     except dns.exception.DNSException as error:
         raise ResolveError(f"no SRV records: {error}") from error
     records = sorted(answer, key=lambda record: (record.priority, -record.weight))

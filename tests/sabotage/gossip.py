@@ -456,7 +456,11 @@ def datagram_overfilled(patch: pytest.MonkeyPatch) -> None:
 @broken(Chaos("Exception|Deadline"))
 def replaced_timer_fires(patch: pytest.MonkeyPatch) -> None:
     """A timer that was replaced or cancelled fires all the same."""
-    patch.setattr(Schedule, "_drop_stale", nothing)
+
+    def sabotaged(schedule: Any) -> None:
+        schedule.deadline = schedule._heap[0][0] if schedule._heap else float("inf")
+
+    patch.setattr(Schedule, "_drop_stale", sabotaged)
 
 
 @broken(Chaos("Deadline"))

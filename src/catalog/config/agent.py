@@ -43,6 +43,9 @@ __all__ = [
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
+DEFAULT_CLUSTER = "default"
+"""Unrelated clusters may have this name, so it does not prove that two agents belong together."""
+
 DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 
 POOL_BYTES_MAX = 60
@@ -63,8 +66,9 @@ def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None
 
 
 def _check_join(_self: AgentConfig, attribute: Attribute[Any], value: tuple[str, ...]) -> None:
-    for address in value:
-        parse_address(address, what=attribute.name)
+    for seed in value:
+        if not addresses.is_srv_name(seed):
+            parse_address(seed, what=attribute.name)
 
 
 def _check_name(self: AgentConfig, attribute: Attribute[Any], value: object) -> None:
@@ -161,7 +165,8 @@ class AgentConfig:
     join: tuple[str, ...] = field(
         default=(), kw_only=True, converter=_strings, validator=_check_join
     )
-    """Addresses of some agents of the cluster. One that answers is enough."""
+    """Some agents of the cluster, as `host:port` or as names of SRV records. They are resolved at
+    each attempt, and one that answers is enough; see docs/discovery.md."""
     retry_join: float = field(default=0.0, kw_only=True, validator=_check_retry_join)
     """Seconds for which the agent tries to join before it fails to start; 0: one attempt. Unlike
     in Consul, the addresses are in `join`."""
@@ -177,7 +182,7 @@ class AgentConfig:
     datacenter: str = field(default="dc1", kw_only=True, validator=_check_datacenter)
     """The data centre of the agent. Agents of other data centres are only reached through the WAN
     gossip pool of the servers."""
-    cluster: str = field(default="default", kw_only=True, validator=_check_name)
+    cluster: str = field(default=DEFAULT_CLUSTER, kw_only=True, validator=_check_name)
     """The name of the cluster. Agents of other clusters are refused."""
     meta: Mapping[str, str] = field(
         factory=dict, kw_only=True, converter=sealed, validator=_check_meta, hash=False

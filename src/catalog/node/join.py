@@ -14,7 +14,7 @@ from catalog.errors import CatalogError, StartError
 from catalog.requests import Info
 from catalog.rpc.connections import Connections
 from catalog.server.bootstrap import Founding
-from rumor.seeds import ResolveError, resolve
+from rumor.seeds import ResolveError, resolve, seed_text
 
 log = logging.getLogger("catalog")
 
@@ -22,10 +22,16 @@ RETRY_SECONDS: Final = 0.25
 """Pause between two attempts."""
 ANSWER_SECONDS: Final = 1.0
 """How long an agent may take to say to which data centre it belongs."""
+ASKED_MAX: Final = 2
+"""Addresses of one seed that are asked this."""
 
 
 async def join_cluster(
-    config: AgentConfig, gossip: rumor.Agent, connections: Connections, founding: Founding
+    config: AgentConfig,
+    gossip: rumor.Agent,
+    connections: Connections,
+    founding: Founding,
+    discover: rumor.Discovery | None = None,
 ) -> None:
     """Join through the addresses in `config.join` and those known from before a restart.
 
@@ -38,25 +44,26 @@ async def join_cluster(
             another data centre.
 
     """
+    seeds: Sequence[rumor.Seed] = config.join if discover is None else (*config.join, discover)
     give_up = trio.current_time() + config.retry_join
     is_logged = False
     while True:
         try:
-            answered = await gossip.join((*config.join, *founding.seeds))
+            answered = await gossip.join((*seeds, *founding.seeds))
         except rumor.JoinFailed as error:
             problem = str(error)
         else:
-            if answered or not config.join or config.server:
+            if answered or not seeds or config.server:
                 return  # a server that reaches only itself waits for the others to join it
             problem = "it leads only to this agent itself"
         if len(gossip.members) > 1:
             return
-        if not config.join or founding.agreed:
+        if not seeds or founding.agreed:
             log.warning("%s", problem)  # the others may start later; gossip tries them again
             return
-        if text := await other_datacenter(config, connections, config.join):
+        if text := await other_datacenter(config, connections, seeds):
             raise StartError(text)
-        where = ", ".join(config.join)
+        where = ", ".join(map(seed_text, seeds))
         if trio.current_time() >= give_up and len(gossip.members) == 1:  # else one joined meanwhile
             raise StartError(
                 f"no agent answers at {where}: start an agent there first, and see that its "
@@ -70,7 +77,7 @@ async def join_cluster(
 
 
 async def other_datacenter(
-    config: AgentConfig, connections: Connections, seeds: Sequence[str]
+    config: AgentConfig, connections: Connections, seeds: Sequence[rumor.Seed]
 ) -> str:
     """Return an error text if an agent there belongs to another data centre, else an empty one."""
     for seed in seeds:
@@ -78,15 +85,15 @@ async def other_datacenter(
             addresses = await resolve(seed)
         except ResolveError:
             continue
-        for address in addresses:
+        for address in addresses[:ASKED_MAX]:
             try:
                 info = await connections.call(address, Info(), patience=ANSWER_SECONDS)
             except CatalogError:
                 continue  # no agent runs there, or it refuses this one
             if info.datacenter != config.datacenter:
                 return (
-                    f"the agent at {seed} belongs to data centre {info.datacenter!r}, this one to "
-                    f"{config.datacenter!r}: servers of several data centres join by "
+                    f"the agent at {seed_text(seed)} belongs to data centre {info.datacenter!r}, "
+                    f"this one to {config.datacenter!r}: servers of several data centres join by "
                     f"retry_join_wan, or with catalog join --wan"
                 )
             break

@@ -109,6 +109,8 @@ def _read(path: Path) -> tuple[str, tuple[bytes, ...]]:
     """Return the fingerprint of the setting and the keys; without a file there are none."""
     try:
         content = json.loads(path.read_bytes())
+        if isinstance(content, list):  # version 0.1.0 stored only the keys
+            content = {"encrypt": "", "keys": content}
         keys = tuple(base64.b64decode(text, validate=True) for text in content["keys"])
         setting = content["encrypt"]
         if not keys or not isinstance(setting, str):

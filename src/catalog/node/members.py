@@ -16,6 +16,7 @@ import rumor
 from catalog.config.agent import Address
 from catalog.errors import ProtocolError
 from catalog.node.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
+from catalog.node.raft_cluster import RaftCluster
 
 log = logging.getLogger("catalog")
 
@@ -23,7 +24,10 @@ log = logging.getLogger("catalog")
 class KnownAgents:
     """The known agents, sorted by name."""
 
-    def __init__(self, gossip: rumor.Agent) -> None:
+    def __init__(self, gossip: rumor.Agent, cluster: RaftCluster) -> None:
+        self.cluster = cluster
+        self._members: Mapping[str, rumor.Member] = {}
+        """The members that were decoded last."""
         self._gossip = gossip
         self._known: dict[str, KnownAgent] = {}
         self._servers: dict[str, Address] = {}
@@ -39,7 +43,7 @@ class KnownAgents:
 
     @property
     def servers(self) -> Mapping[str, Address]:
-        """The servers that are alive, with their addresses."""
+        """The living servers of this agent's Raft cluster, with their addresses."""
         return MappingProxyType(self._servers)
 
     @property
@@ -48,7 +52,7 @@ class KnownAgents:
         return [
             one.address
             for name, one in self._known.items()
-            if one.server and one.alive and one.metadata.agreed and name != self._gossip.name
+            if name in self._servers and one.metadata.agreed and name != self._gossip.name
         ]
 
     @property
@@ -65,11 +69,15 @@ class KnownAgents:
         async with self._gossip.subscribe() as events:
             async for _ in events:
                 self.read()
+                await self.cluster.save()
 
     def read(self) -> None:
         """Update the agents from gossip now."""
+        if self._members is self._gossip.members:
+            return
+        self._members = self._gossip.members
         known, strange = {}, {}
-        for name, member in sorted(self._gossip.members.items()):
+        for name, member in sorted(self._members.items()):
             try:
                 metadata = AgentMetadata.from_meta(member.meta)
             except ProtocolError as error:
@@ -81,8 +89,14 @@ class KnownAgents:
         self._strange = strange
         if known != self._known:
             self._known = known
+            self.cluster.update(known)
             self._servers = {
-                name: one.address for name, one in known.items() if one.server and one.alive
+                name: one.address for name, one in known.items() if self._is_our_server(one)
             }
             self._bell.set()
             self._bell = trio.Event()
+
+    def _is_our_server(self, agent: KnownAgent) -> bool:
+        if self.cluster.conflicting and not agent.metadata.agreed:
+            return False  # a new server forwards requests, perhaps to the other cluster
+        return agent.server and agent.alive and not self.cluster.is_foreign(agent)

@@ -134,7 +134,7 @@ class HealthReport:
     """The health of all servers."""
 
     healthy: bool
-    """True if all servers in the Raft configuration are healthy."""
+    """True if all servers in the Raft configuration are healthy, and none is `conflicting`."""
     failure_tolerance: int
     """The number of healthy voters that can fail before the majority is lost; negative if it is
     already lost."""
@@ -142,6 +142,8 @@ class HealthReport:
     """The failure tolerance once all servers are healthy voters, and at least as many as founded
     the cluster."""
     servers: tuple[ServerHealth, ...]
+    conflicting: tuple[str, ...] = ()
+    """The living servers in this gossip pool that belong to another Raft cluster."""
 
 
 @request(Answerer.LEADER, needs=need("operator", READ))

@@ -18,6 +18,7 @@ import trio
 
 from catalog.config.agent import Address, format_address
 from catalog.errors import StartError
+from quorumkit.listeners import open_tcp_listeners
 
 log = logging.getLogger("catalog")
 
@@ -162,10 +163,10 @@ async def open_listener(
 
 
 async def _listen(bind: Address) -> trio.SocketListener:
-    host, port = bind
+    _, port = bind
     try:
         for attempt in range(PORT_ATTEMPTS_MAX):
-            first, *others = await trio.open_tcp_listeners(port, host=host)
+            first, *others = await open_tcp_listeners(bind)
             for other in others:  # a name with several addresses: the first is advertised
                 await other.aclose()
             if _is_free_for_udp(first.socket.getsockname()[:2]):

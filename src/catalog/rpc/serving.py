@@ -39,6 +39,7 @@ from catalog.rpc.frames import (
 )
 from catalog.values.wire import Packed, dumps, loads
 from quorumkit.errors import first_error
+from quorumkit.listeners import plain_host
 
 log = logging.getLogger("catalog")
 
@@ -363,6 +364,6 @@ _decode_once = lru_cache(CACHED_REQUESTS_MAX)(_decode)
 def _host_of(stream: trio.SocketStream) -> str:
     """Return the address of the caller, if the connection is still open."""
     try:
-        return str(stream.socket.getpeername()[0])
+        return plain_host(str(stream.socket.getpeername()[0]))
     except OSError:
         return "nowhere"

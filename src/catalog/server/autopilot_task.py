@@ -219,11 +219,14 @@ class Autopilot:
         voters = [one for one in servers if one.voter]
         majority = len(voters) // 2 + 1
         wanted = max(self._size, self.rules.rules.voters_min, len(members.everyone))
+        conflicting = self._agents.cluster.conflicting
         return HealthReport(
-            healthy=all(one.healthy for one in servers if one.name in members.everyone),
+            healthy=not conflicting
+            and all(one.healthy for one in servers if one.name in members.everyone),
             failure_tolerance=sum(one.healthy for one in voters) - majority,
             tolerance_expected=(min(wanted, VOTERS_MAX) - 1) // 2,
             servers=tuple(servers),
+            conflicting=conflicting,
         )
 
     def outage(self) -> str:

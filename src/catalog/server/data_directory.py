@@ -6,6 +6,7 @@
     ├── keyring.json     see `catalog.node.keyring`
     ├── members-wan      see `catalog.compose`
     ├── node-id          see `catalog.config.node_id`
+    ├── raft-cluster     see `catalog.node.raft_cluster`
     ├── registrations    see `catalog.node.persistence`
     └── raft/            see `quorum.storage`
 

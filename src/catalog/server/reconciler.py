@@ -79,6 +79,8 @@ class Reconciler:
     def _members(self) -> dict[str, MemberView]:
         members = {}
         for name, known in self._agents.known.items():
+            if self._agents.cluster.is_foreign(known):
+                continue
             try:
                 members[name] = known.to_view()
             except (TypeError, ValueError) as error:

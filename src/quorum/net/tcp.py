@@ -44,6 +44,7 @@ from quorum.net.wire import Hello, Purpose, decode, encode, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
 from quorumkit.certificates import certificate_names
+from quorumkit.listeners import open_tcp_listeners
 
 __all__ = ["MAGIC", "TcpLinks"]
 
@@ -218,7 +219,7 @@ class TcpLinks:
         assert self._listen is not None
         host, port = self._listen
         try:
-            listeners = await trio.open_tcp_listeners(port, host=host)
+            listeners = await open_tcp_listeners(self._listen)
         except OSError as error:
             why = f"cannot listen on {host}:{port}: {error.strerror}"
             raise OSError(error.errno, why) from error

@@ -188,7 +188,8 @@ def send_request(
     if reader is None and isinstance(request, Compare | Push):
         mine = state.members.myself
         # A user who asks for a join knows what belongs together, and a new member merges nothing.
-        is_safe = state.has_cluster_name or join is not None or len(state.members) == 1
+        is_asked = join is not None or not state.has_joined
+        is_safe = state.has_cluster_name or is_asked or len(state.members) == 1
         seeds = None if is_safe else tuple(state.seeds)
         request = Join(mine.name, mine.run_id, request, seeds)
     state.effects.append(SendRequest(ticket, to, reader, request))

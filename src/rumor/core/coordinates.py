@@ -23,7 +23,7 @@ same, the point begins anew at the origin.
 from __future__ import annotations
 
 from collections import deque
-from math import hypot
+from math import dist, hypot
 from operator import sub
 from statistics import median
 from typing import TYPE_CHECKING
@@ -57,7 +57,7 @@ ORIGIN = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
 
 def raw_distance(one: Coordinate, two: Coordinate) -> float:
     """The way through the space, and up and down the heights."""
-    return hypot(*_minus(one.vector, two.vector)) + one.height + two.height
+    return dist(one.vector, two.vector) + one.height + two.height
 
 
 def distance(one: Coordinate, two: Coordinate) -> float:
@@ -72,7 +72,7 @@ def is_sound(coordinate: Coordinate) -> bool:
     numbers = (*coordinate.vector, coordinate.error, coordinate.adjustment, coordinate.height)
     return (
         len(coordinate.vector) == DIMENSIONS
-        and all(abs(number) <= FARTHEST for number in numbers)
+        and sum(map(abs, numbers)) <= FARTHEST  # false for NaN, too
         and 0 <= coordinate.error <= ERROR_MAX
         and coordinate.height >= 0
     )
@@ -86,13 +86,13 @@ class Vivaldi:
     point: Coordinate = ORIGIN
     resets: int = 0
     _offs: deque[float] = field(factory=lambda: deque(maxlen=ADJUSTMENT_SAMPLES))
-    _recent: dict[Name, deque[float]] = field(factory=dict)
+    _recent: dict[Name, tuple[float, ...]] = field(factory=dict)
 
     def measure(self, name: Name, round_trip: float) -> bool:
         """Note the round trip to a member; false if it cannot be one."""
         if not 0 <= round_trip <= ROUND_TRIP_MAX:
             return False
-        self._recent.setdefault(name, deque(maxlen=FILTER_SAMPLES)).append(round_trip)
+        self._recent[name] = (*self._recent.get(name, ()), round_trip)[-FILTER_SAMPLES:]
         return True
 
     def observe(self, name: Name, other: Coordinate, round_trip: float) -> bool:

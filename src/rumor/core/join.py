@@ -25,7 +25,7 @@ clusters have names, only members of the same one accept it. If they have no nam
 a ``Join``
 
 - if the sender or the receiver knows no other members, so that nothing can be merged by mistake,
-- if the sender's user asked for it,
+- if the sender's user asked for it, or none of the sender's seeds has led to a member yet,
 - if it knows the sender, or
 - if both clusters have a seed in common.
 """
@@ -51,9 +51,6 @@ PARALLEL = 8
 
 PARALLEL_UNKNOWN = 32
 """Addresses of all seeds that :func:`reconnect` tries at the same time."""
-
-OWN_ADDRESSES_MAX = 64
-"""Addresses of this member that are remembered."""
 
 Contact = tuple[Address, Name | None]
 
@@ -102,8 +99,12 @@ def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
 def on_seed_resolved(
     state: State, tag: int | None, seed: int, contacts: tuple[Contact, ...]
 ) -> None:
-    """Try the addresses of a seed."""
-    others = [contact for contact in dict.fromkeys(contacts) if not _is_own(state, contact[0])]
+    """Try the addresses of a seed.
+
+    An address that led to this member itself before is tried again: it may be a load balancer's.
+    """
+    own = state.members.myself.address
+    others = [contact for contact in dict.fromkeys(contacts) if contact[0] != own]
     state.random.shuffle(others)  # else all members would ask the same one
     if tag is None:
         _contact_unknown(state, others)
@@ -132,10 +133,9 @@ def on_reply(state: State, ticket: int, reply: Reply) -> None:
     if request is None:
         return
     if isinstance(reply, Refused):
-        if reply.reason is Refusal.SELF:
-            _remember_own_address(state, request.to)
         _end_request(state, request, has_answered=False)
     elif not continue_exchange(state, request, reply):
+        state.has_joined |= request.reader is None
         _end_request(state, request, has_answered=True)
 
 
@@ -176,13 +176,6 @@ def on_join(state: State, call: int, join: Join) -> None:
         answer_push(state, call, join.request)
 
 
-def _remember_own_address(state: State, address: Address) -> None:
-    """Remember an address at which this member has reached itself; it is not tried again."""
-    state.own_addresses[address] = None
-    while len(state.own_addresses) > OWN_ADDRESSES_MAX:
-        del state.own_addresses[next(iter(state.own_addresses))]
-
-
 def reconnect(state: State) -> None:
     """Try failed members and the seeds again, so that a healed partition becomes one cluster.
 
@@ -202,6 +195,9 @@ def reconnect(state: State) -> None:
 
 def _contact_unknown(state: State, contacts: list[Contact]) -> None:
     """Try addresses of a seed at which no living member is known."""
+    if not state.has_joined:
+        known = {peer.address for peer in state.members}
+        state.has_joined = any(address in known for address, _ in contacts)
     living = {peer.address for peer in state.members if peer.health in LIVE}
     unknown = [contact for contact in contacts if contact[0] not in living]
     for contact in unknown[: max(0, PARALLEL_UNKNOWN - _reconnects(state, to_seeds=True))]:
@@ -236,10 +232,6 @@ def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:
     """Return true if the sender of a ``Join`` belongs to the same cluster without a name."""
     knows_others = len(state.members) > 1
     return not knows_others or source in state.members or any(seed in state.seeds for seed in seeds)
-
-
-def _is_own(state: State, address: Address) -> bool:
-    return address == state.members.myself.address or address in state.own_addresses
 
 
 def _complete_if_done(state: State, tag: int, join: PendingJoin) -> None:

@@ -41,6 +41,9 @@ COORDINATE_EVERY = 4
 """One ack in so many carries the network coordinate, which changes slowly and would be most of an
 ack."""
 
+CHORES = ((Due.COMPARE, 0), (Due.RECONNECT, 0))
+"""Timers that may be late by a period while all members are alive."""
+
 
 def begin_period(state: State) -> None:
     """End the protocol period, and begin the next one with a ping to the next target."""
@@ -54,12 +57,23 @@ def begin_period(state: State) -> None:
     if target is None:
         state.awareness.improve()  # nobody is left to be accused
         return
+    if scale == 1 and state.members.size == len(state.members):
+        _postpone_chores(state)
     state.counts.probes += 1
     address = state.members.view[target].address
     probe = state.probe = Probe(state.next_sequence(), target, address, state.now, scale)
     state.schedule.set((Due.ACK, 0), state.now + scale * config.probe_timeout)
     ping = Ping(probe.sequence, state.me, target, anti_entropy.fingerprint_for_ping(state))
     state.send(address, ping, reader=target)
+
+
+def _postpone_chores(state: State) -> None:
+    """Let timers that are not urgent share the next period's wake-up, which saves CPU time."""
+    end = state.now + state.config.probe_interval
+    for timer in CHORES:
+        if state.now < state.schedule.due(timer) < end:
+            state.schedule.set(timer, end)
+            state.schedule.set((Due.PROBE, 0), end)  # so that it fires after them
 
 
 def ask_helpers(state: State) -> None:

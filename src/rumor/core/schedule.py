@@ -25,9 +25,9 @@ class Schedule(Generic[Key]):
 
     _due: dict[Key, tuple[float, int, Key]] = field(factory=dict)  # the valid entries
     _heap: list[tuple[float, int, Key]] = field(factory=list)
-    _count: int = (
-        0  # orders equal deadlines by the time when they were set; keys are never compared
-    )
+    _count: int = 0  # orders equal deadlines by when they were set; keys are never compared
+    deadline: float = inf
+    """The earliest deadline."""
 
     def set(self, key: Key, at: float) -> None:
         """Set the deadline of `key`, in place of an earlier one."""
@@ -37,10 +37,12 @@ class Schedule(Generic[Key]):
         if len(self._heap) > STALE_RATIO_MAX * len(self._due) + 64:
             self._heap = list(self._due.values())
             heapify(self._heap)
+        self._drop_stale()
 
     def cancel(self, key: Key) -> None:
         """Remove the deadline of `key`, if it has one."""
-        self._due.pop(key, None)
+        if self._due.pop(key, None) is not None:
+            self._drop_stale()
 
     def __contains__(self, key: Key) -> bool:
         return key in self._due
@@ -50,22 +52,17 @@ class Schedule(Generic[Key]):
         entry = self._due.get(key)
         return inf if entry is None else entry[0]
 
-    @property
-    def deadline(self) -> float:
-        """The earliest deadline, or ``inf``."""
-        self._drop_stale()
-        return self._heap[0][0] if self._heap else inf
-
     def pop(self, now: float) -> Key | None:
         """Remove and return the earliest key that is due at `now`; ``None`` if there is none."""
-        # Most calls end in this line. Stale entries may stay until they are due.
-        if not self._heap or self._heap[0][0] > now or self.deadline > now:
+        if self.deadline > now or not self._heap:
             return None
         _, _, key = heappop(self._heap)
         del self._due[key]
+        self._drop_stale()
         return key
 
     def _drop_stale(self) -> None:
         heap, due = self._heap, self._due
         while heap and due.get(heap[0][2]) is not heap[0]:
             heappop(heap)
+        self.deadline = heap[0][0] if heap else inf

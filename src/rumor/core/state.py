@@ -197,8 +197,8 @@ class State:
     relays: dict[int, Relay] = field(factory=dict)
     seeds: dict[int, None] = field(factory=dict)
     """Checksums of the seeds."""
-    own_addresses: dict[Address, None] = field(factory=dict)
-    """Other addresses at which this member has reached itself."""
+    has_joined: bool = False
+    """True once a seed has led to another member."""
     pending_requests: dict[int, PendingRequest] = field(factory=dict)
     pending_joins: dict[int, PendingJoin] = field(factory=dict)
     pending_leave: PendingLeave | None = None
@@ -223,20 +223,19 @@ class State:
     effects: list[Effect] = field(factory=list)
     outbox: list[tuple[Address, Message, Name]] = field(factory=list)
 
+    me: Name = field(init=False)
+    """The name of this member."""
+
     def __attrs_post_init__(self) -> None:
         """Begin with an unknown network coordinate."""
         self.vivaldi = Vivaldi(self.random)
         self.heard = self.now
-
-    @property
-    def me(self) -> Name:
-        """The name of this member."""
-        return self.members.me
+        self.me = self.members.me
 
     @property
     def has_left(self) -> bool:
         """Whether this member has left the cluster."""
-        return self.members.myself.health is Health.LEFT
+        return self.pending_leave is not None
 
     def next_sequence(self) -> int:
         """Return a new number for a ping, request, event or query."""
@@ -311,17 +310,19 @@ class State:
     def _pack(self) -> None:
         """Encode the datagrams of this step, and fill them with gossip items."""
         backlog = self.backlog
-        size = max(self.members.size, MEMBERS_MIN)
-        limit = transmit_limit(self.config.transmit_multiplier, size)
+        limit = 0  # stays 0 at rest, when there is nothing to piggyback
+        if backlog or self.ihaves:
+            size = max(self.members.size, MEMBERS_MIN)
+            limit = transmit_limit(self.config.transmit_multiplier, size)
         space = self.config.datagram_bytes_max - ENVELOPE_BYTES_MAX - self.overhead
         for to, message, reader in self.outbox:
             data = self.encode(message)
             room = space - len(data)
             gossip = first = self._first_items(reader, room)
-            if backlog:
+            if limit:
                 items = backlog.draw(room - sum(map(len, first)), limit)
                 gossip = (*first, *(item for item in items if item not in first))
-            if self.ihaves and isinstance(message, Ping | Ack):
+            if limit and isinstance(message, Ping | Ack):
                 gossip += self.ihaves.draw(room - sum(map(len, gossip)), limit)
             if gossip or not isinstance(message, Gossip):
                 self.effects.append(Send(to, reader, message, data, gossip))

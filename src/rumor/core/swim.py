@@ -187,7 +187,7 @@ class Swim:
             _on_event(state, event)
         if late > state.config.probe_interval:
             isolation.on_late_step(state)
-        while (timer := state.schedule.pop(now)) is not None:
+        while now >= state.schedule.deadline and (timer := state.schedule.pop(now)) is not None:
             _on_timer(state, timer)
         return state.flush()
 
@@ -255,7 +255,8 @@ class Swim:
 
 def _on_event(state: State, event: Event) -> None:
     match event:
-        case Received(source, message, items):
+        case Received():
+            source, message, items = event.source, event.message, event.items
             isolation.on_message(state)
             if items:  # before the message, so that the answer reflects them
                 _on_items(state, items)
@@ -309,13 +310,13 @@ def _on_items(state: State, items: Iterable[GossipItem]) -> None:
 
 def _on_message(state: State, source: Address, message: Message) -> None:
     match message:
-        case Gossip():
-            pass
         case Ping():
             probe.on_ping(state, source, message)
         case Ack():
             probe.on_ack(state, message)
             leave.on_leave_ack(state, message)
+        case Gossip():
+            pass
         case PingRequest():
             probe.on_ping_request(state, source, message)
         case Nack():

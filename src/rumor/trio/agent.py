@@ -7,7 +7,6 @@ a process that was stopped handles the answers that waited for it first.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from itertools import count
@@ -49,7 +48,6 @@ from rumor.errors import (
     AgentClosed,
     ConfigError,
     EventTooLarge,
-    JoinFailed,
     NotFailed,
     Overloaded,
     ProtocolError,
@@ -57,6 +55,7 @@ from rumor.errors import (
 )
 from rumor.keyring import Keyring
 from rumor.seeds import Seed, check_seed
+from rumor.trio.alarm import Alarm
 from rumor.trio.datagrams import DatagramTransport
 from rumor.trio.keys import KEYS_QUERY, KEYS_RELAYS, RESERVED, ClusterKeys
 from rumor.trio.pending_call import PendingCall
@@ -69,8 +68,6 @@ from rumor.trio.subscription import Publisher, Subscription
 from rumor.trio.view import AgentEvent, Member, initial_events, member_of
 from rumor.wire.codec import encode_meta
 from rumor.wire.fields import check_event_name, check_payload
-
-log = logging.getLogger("rumor")
 
 CONFLICT_INTERVALS = 3
 """A conflict is over if it was not reported again for so many intervals."""
@@ -98,7 +95,8 @@ class Agent:
         self._snapshot = snapshot
         self._config = config
         self._nursery = nursery
-        self._sleep = trio.CancelScope()
+        self._alarm = Alarm(swim.deadline)
+        self._clock = trio.lowlevel.current_clock()
         self._deferred: list[Event] = []
         self._numbers = count(1)
         self._calls: dict[int, PendingCall] = {}
@@ -172,13 +170,8 @@ class Agent:
         for checksum in checksums:
             self._nursery.start_soon(self._resolve, number, checksum)
         answered = await self._wait(call, number)
-        own = (self.address, *self._streams.own_addresses)
-        if answered == 0 and not self._seeds.lead_only_to(own, checksums):
-            raise JoinFailed(
-                f"no seed answered ({self._seeds.failures(checksums, self._streams.failure)}). "
-                f"{self.name} runs without them and tries them again; check the addresses, the "
-                "cluster's name and the keys",
-            )
+        if seeds and answered == 0:
+            self._seeds.explain(self._me, checksums, self._streams)
         return answered
 
     async def rejoin(self, members: Mapping[Name, Address]) -> None:
@@ -257,12 +250,13 @@ class Agent:
         """Send a query to all members, including this one, and collect the answers.
 
         Args:
-            name: the question, at most 64 bytes. payload: its parameters, at most 512 bytes. names:
-            only these members answer; by default all. tags: only members answer that have all of
-            these pairs in their metadata. acks: each receiver acknowledges the query, see
-            :attr:`Poll.acknowledged`. relays: so many other members relay each answer, at most 8;
-            for lossy networks. timeout: seconds until the poll ends; by default as long as a
-            cluster of this size needs.
+            name: the question, at most 64 bytes.
+            payload: its parameters, at most 512 bytes.
+            names: only these members answer; by default all.
+            tags: only members answer that have all of these pairs in their metadata.
+            acks: each receiver acknowledges the query, see :attr:`Poll.acknowledged`.
+            relays: so many other members relay each answer, at most 8; for lossy networks.
+            timeout: seconds until the poll ends; by default as long as this cluster needs.
 
         Raises :class:`~rumor.errors.QueryInvalid` if a limit is exceeded, and
         :class:`~rumor.errors.Overloaded` while too many queries are open or too many events wait.
@@ -338,9 +332,9 @@ class Agent:
         if self._snapshot is not None:
             self._nursery.start_soon(self._snapshot.run)
         self._nursery.start_soon(trio.serve_listeners, self._streams.serve, [self._port.listener])
+        self._nursery.start_soon(self._alarm.run, self._step)
         while True:
-            with trio.CancelScope(deadline=self._swim.deadline) as self._sleep:
-                await self._port.wait_readable()
+            await self._port.wait_readable()
             self._step()
 
     def close(self) -> None:
@@ -354,13 +348,15 @@ class Agent:
 
     def _step(self, *events: Event) -> None:
         """Pass the datagrams that have arrived and these events to the core."""
-        received = self._datagrams.receive(self._config.inbox_max)
-        for effect in self._swim.step((*received, *events), now=trio.current_time()):
+        now = self._clock.current_time()
+        is_urgent = bool(events) or now >= self._alarm.deadline
+        received = self._datagrams.receive(self._config.inbox_max, drain=is_urgent)
+        for effect in self._swim.step((*received, *events), now=now):
             self._perform(effect)
         if self._deferred:
             deferred, self._deferred = self._deferred, []
             self._step(*deferred)
-        self._sleep.deadline = self._swim.deadline
+        self._alarm.set(self._swim.deadline)
 
     def _begin(self, event: Event, number: int) -> PendingCall:
         call = self._calls[number] = PendingCall()

@@ -50,8 +50,12 @@ class DatagramTransport:
             data = self.sealer.seal(data, effect.to)
         self._send(data, effect.to)
 
-    def receive(self, count_max: int) -> list[Received]:
-        """Return the datagrams that have arrived, at most `count_max`."""
+    def receive(self, count_max: int, *, drain: bool = True) -> list[Received]:
+        """Return the datagrams that have arrived, at most `count_max`.
+
+        Unless `drain` is true, a datagram without gossip items that comes first is returned alone:
+        at rest no second one waits, and looking for it costs a system call.
+        """
         received: list[Received] = []
         for _ in range(count_max):
             try:
@@ -63,6 +67,8 @@ class DatagramTransport:
                 plain = data if self.sealer is None else self._open(self.sealer, data, source)
                 if plain is not None:
                     received.append(Received(source, *self.wire.unpack(plain)))
+                    if not drain and not received[0].items:
+                        break
             except ProtocolError as error:
                 self._drop(source, error)
         return received

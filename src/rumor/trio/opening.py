@@ -19,7 +19,7 @@ from rumor.core.messages import Address, Name, Peer
 from rumor.core.swim import Swim
 from rumor.errors import AgentClosed, ConfigError, JoinFailed, ProtocolError
 from rumor.keyring import Keyring
-from rumor.seeds import Seed, seed_text
+from rumor.seeds import Seed
 from rumor.snapshot import Snapshot, SnapshotFile
 from rumor.trio.agent import Agent
 from rumor.trio.datagrams import DatagramTransport, sealer_of
@@ -46,6 +46,7 @@ async def open_agent(
     seeds: Sequence[Seed] = (),
     config: Config | None = None,
     cluster: str | None = None,
+    cluster_is_unique: bool = True,
     keyring: Keyring | None = None,
     listener: trio.abc.Listener[trio.abc.Stream] | None = None,
     open_port: OpenPort = open_sockets,
@@ -56,30 +57,25 @@ async def open_agent(
     """Run one member of a cluster until the context ends.
 
     Args:
-        name: unique in the cluster, 1 to 128 bytes. bind: IP address and port for UDP and TCP; port
-        0 selects one that is free for both. The host
-            ``::`` stands for all addresses of the machine, IPv6 and IPv4.
-        advertise: the address at which others reach this member, if it is not `bind`: behind NAT,
-        and
-            if `bind` is a wildcard such as ``0.0.0.0``.
-        meta: metadata that all members see, at most 512 bytes when encoded. seeds: host names or
-        addresses of some members, see :mod:`rumor.seeds`. The context begins soon
-            after the first has answered, or when all have failed; the agent keeps trying them. Use
-            :meth:`Agent.join` to get an error instead.
+        name: unique in the cluster, 1 to 128 bytes.
+        bind: IP address and port for UDP and TCP; port 0 selects a free one. The host ``::`` stands
+            for all addresses of the machine, IPv6 and IPv4.
+        advertise: the address at which others reach this member, if `bind` is a wildcard or
+            behind NAT.
+        meta: metadata that all members see, at most 512 bytes when encoded.
+        seeds: see :mod:`rumor.seeds`. The context begins soon after the first has answered, or when
+            all have failed. The agent keeps trying them; :meth:`Agent.join` reports errors.
         config: times and limits; by default those for a LAN.
         cluster: the name of the cluster, at most 64 bytes. Agents with different names ignore each
-            other. Without a name, two clusters stay apart unless they have a seed in common; see
-            :mod:`rumor.core.join`.
-        keyring: the keys of the cluster, the same for all members. Without them everything is sent
-        in
-            clear, and whoever reaches the port can pretend to be a member; a warning is logged.
-        listener: accepts TCP streams, if something else listens at the port of `bind`. Each stream
-        must
-            begin with the four bytes ``RUM1``. The agent closes the listener.
+            other. Clusters without a name stay apart unless they have a seed in common.
+        cluster_is_unique: false if `cluster` is a default that unrelated clusters may have, too.
+            They are then kept apart like clusters without a name.
+        keyring: the keys of the cluster. Without them nothing is encrypted or authenticated.
+        listener: accepts the TCP streams that begin with ``RUM1``, if the port is shared with other
+            protocols. The agent closes it.
         open_port: the network; by default sockets. See :mod:`rumor.trio.memory` for another one.
-        random: the source of random choices; by default seeded by the system. snapshot: a file in
-        which the agent stores the members that it knows. After a restart it contacts
-            them and needs no seeds. Each agent needs a file of its own.
+        random: the source of random choices; by default seeded by the system.
+        snapshot: a file of this agent with the members that it contacts after a restart.
         rejoin_after_leave: contact them also if the agent has left with :meth:`Agent.leave`.
 
     Raises :class:`~rumor.errors.ConfigError` for invalid arguments, and ``OSError`` if the address
@@ -97,11 +93,9 @@ async def open_agent(
     known = dict(before.members)
     port = await open_port(bind, listener=listener)
     try:
-        run_id = chance.getrandbits(RUN_ID_BITS)
-        address = advertise or port.address
-        me = Peer(name, address, before.incarnation, meta=encoded, run_id=run_id)
+        address, run_id = advertise or port.address, chance.getrandbits(RUN_ID_BITS)
         swim = Swim(
-            me,
+            Peer(name, address, before.incarnation, meta=encoded, run_id=run_id),
             config,
             now=trio.current_time(),
             random=chance,
@@ -109,7 +103,7 @@ async def open_agent(
             tags_of=tags_of,
             overhead=0 if sealer is None else OVERHEAD_BYTES,
             clock=before.clock,
-            has_cluster_name=cluster is not None,
+            has_cluster_name=cluster is not None and cluster_is_unique,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
         async with _running(swim, datagrams, config, keyring, file) as (agent, nursery):
@@ -148,18 +142,10 @@ async def _running(
 async def _join(agent: Agent, seeds: Sequence[Seed]) -> None:
     """Join through seeds, or log why that is not possible now."""
     try:
-        answered = await agent.join(seeds)
+        await agent.join(seeds)
     except JoinFailed as error:
         text = "%(agent)s: %(error)s"
         log_event(log, logging.WARNING, "not_joined", text, agent=agent.name, error=str(error))
-        return
-    if answered == 0 and len(agent.members) == 1:
-        text = (
-            "%(agent)s: the seeds (%(seeds)s) lead only to this agent itself; it is alone until "
-            "others join it, and resolves the seeds again"
-        )
-        names = ", ".join(map(seed_text, seeds))
-        log_event(log, logging.WARNING, "alone", text, agent=agent.name, seeds=names)
 
 
 async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:

@@ -83,14 +83,14 @@ class SocketPort:
     def receive_nowait(self) -> tuple[bytes, Address]:
         """See :meth:`Port.receive_nowait`."""
         try:
-            data, (host, port, *_) = self._udp.recvfrom(DATAGRAM_BYTES_MAX)
+            data, source = self._udp.recvfrom(DATAGRAM_BYTES_MAX)
         except OSError:  # none has arrived, or an earlier one was returned by its receiver's host
             raise trio.WouldBlock from None
-        return data, (plain_host(host), port)
+        return data, source if len(source) == 2 else (plain_host(source[0]), source[1])
 
     async def wait_readable(self) -> None:
         """See :meth:`Port.wait_readable`."""
-        await trio.lowlevel.wait_readable(self._udp)
+        await trio.lowlevel.wait_readable(self._udp.fileno())
 
     async def dial(self, to: Address) -> trio.abc.Stream:
         """Open a TCP connection, from the same address as datagrams."""
@@ -104,7 +104,7 @@ class SocketPort:
     def _reachable(self, to: Address) -> Address:
         """Return an IPv4 address as an IPv6 socket needs it (RFC 4291, section 2.5.5.2)."""
         host, port = to
-        if self._udp.family == socket.AF_INET6 and ":" not in host:
+        if ":" in self.address[0] and ":" not in host:
             return f"::ffff:{host}", port
         return to
 

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import logging
+from collections.abc import Callable, Iterable, Sequence
 
 from attrs import define, field
 
 from quorumkit.addresses import format_address
+from quorumkit.event_log import log_event
 from rumor.core.events import SeedResolved
-from rumor.core.messages import Address, Name
+from rumor.core.messages import Address, Name, Peer
+from rumor.errors import JoinFailed
 from rumor.seeds import ResolveError, Seed, resolve, seed_checksum, seed_text
+from rumor.trio.stream_transport import StreamTransport
+
+log = logging.getLogger("rumor")
 
 
 @define
@@ -23,14 +29,18 @@ class SeedList:
     _problems: dict[int, str] = field(factory=dict)
     """Why a seed could not be resolved, the last time."""
     _resolving: dict[int, None] = field(factory=dict)
+    _has_warned: bool = False
 
     def add(self, seeds: Iterable[Seed]) -> tuple[int, ...]:
-        """Keep these seeds; return their checksums."""
-        checksums = {seed_checksum(seed): seed for seed in seeds}
-        for checksum, seed in checksums.items():
+        """Keep these seeds, all of them until the next call; return their checksums."""
+        checksums: dict[int, None] = {}
+        for seed in seeds:
+            checksum = seed_checksum(seed)
+            while callable(seed) and self._seeds.get(checksum, seed) != seed:
+                checksum += 1  # two functions have the same name
             self._seeds.pop(checksum, None)
-            self._seeds[checksum] = seed
-        while len(self._seeds) > self.count_max:
+            self._seeds[checksum], checksums[checksum] = seed, None
+        while len(self._seeds) > max(self.count_max, len(checksums)):
             dropped = next(iter(self._seeds))
             del self._seeds[dropped]
             self._addresses.pop(dropped, None)
@@ -43,6 +53,8 @@ class SeedList:
 
     async def resolve(self, tag: int | None, checksum: int) -> SeedResolved:
         """Resolve a seed for the join `tag`; an unsuccessful lookup gives no contacts."""
+        if checksum not in self._seeds:  # later seeds have replaced it
+            return SeedResolved(tag, checksum, ())
         self._resolving[checksum] = None
         try:
             found = await resolve(self._seeds[checksum])
@@ -57,17 +69,37 @@ class SeedList:
         contacts: tuple[tuple[Address, Name | None], ...] = tuple((each, None) for each in found)
         return SeedResolved(tag, checksum, contacts)
 
-    def lead_only_to(self, own: Iterable[Address], checksums: Iterable[int]) -> bool:
+    def explain(self, me: Peer, checksums: Sequence[int], streams: StreamTransport) -> None:
+        """Report a join without an answer: log that the agent found only itself, or raise."""
+        if not self._lead_only_to((me.address, *streams.own_addresses), checksums):
+            raise JoinFailed(
+                f"no seed answered ({self._failures(checksums, streams.failure)}). {me.name} runs "
+                "without them and tries them again; check the addresses, the cluster's name and "
+                "the keys",
+            )
+        if not self._has_warned:
+            self._has_warned = True
+            text = (
+                "%(agent)s: the seeds (%(seeds)s) lead only to this agent itself; it is alone "
+                "until others join it, and resolves the seeds again"
+            )
+            seeds = ", ".join(map(self._text, checksums))
+            log_event(log, logging.WARNING, "alone", text, agent=me.name, seeds=seeds)
+
+    def _text(self, checksum: int) -> str:
+        return seed_text(self._seeds[checksum]) if checksum in self._seeds else "a seed"
+
+    def _lead_only_to(self, own: Iterable[Address], checksums: Iterable[int]) -> bool:
         """Return true if all these seeds were resolved, and to addresses in `own` only."""
         addresses = [address for seed in checksums for address in self._addresses.get(seed, [])]
         known = set(own)
         return not any(seed in self._problems for seed in checksums) and known >= set(addresses)
 
-    def failures(self, checksums: Iterable[int], reason: Callable[[Address], str]) -> str:
+    def _failures(self, checksums: Iterable[int], reason: Callable[[Address], str]) -> str:
         """Say why none of these seeds answered; `reason` knows why each address did not."""
         parts = []
         for checksum in checksums:
-            text = seed_text(self._seeds[checksum]) if checksum in self._seeds else "a seed"
+            text = self._text(checksum)
             if checksum in self._problems:
                 parts.append(f"{text}: {self._problems[checksum]}")
             for address in self._addresses.get(checksum, []):

@@ -66,8 +66,11 @@ class StreamTransport:
         self._opening = trio.CapacityLimiter(config.exchanges_max)
         self._serving = 0
         self._failures: dict[Address, str] = {}
-        self.own_addresses: dict[Address, None] = {}
-        """Addresses at which the agent has reached itself."""
+
+    @property
+    def own_addresses(self) -> list[Address]:
+        """The addresses at which the agent has reached itself."""
+        return [to for to, reason in self._failures.items() if reason == REFUSALS[Refusal.SELF]]
 
     def failure(self, address: Address) -> str:
         """Return why the latest request to an address failed."""
@@ -133,9 +136,7 @@ class StreamTransport:
 
     def _note_refusal(self, to: Address, reason: Refusal) -> None:
         text = REFUSALS[reason]
-        if reason is Refusal.SELF:
-            self.own_addresses[to] = None
-        elif self._failures.get(to) != text:
+        if reason is not Refusal.SELF and self._failures.get(to) != text:
             fields = {"agent": self._name, "peer": format_address(to), "error": text}
             log_event(
                 log, logging.WARNING, "other_cluster", "%(agent)s: %(peer)s: %(error)s", **fields

@@ -50,6 +50,7 @@ MAGIC: Final = b"RUM1"
 
 VERSION: Final = 1
 """The first byte of a datagram or frame."""
+_VERSION: Final = bytes((VERSION,))
 
 COMPRESSED: Final = 3
 """The first byte if the rest is compressed; 2 is that of a sealed datagram."""
@@ -68,6 +69,8 @@ CLUSTER_BYTES_MAX: Final = 64
 LENGTH_BYTES: Final = 4
 DEPTH_MAX: Final = 8
 """Limit for nested CBOR items; those of this protocol nest to 6."""
+
+_gossip_items = each(gossip_item)
 
 
 class Wire:
@@ -94,18 +97,18 @@ class Wire:
 
     def pack(self, reader: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
         """Write a datagram to a member; message and gossip items come from :func:`encode`."""
-        head = bytes((VERSION,)) + self._label(reader)
-        data = b"".join((head, b"\x82", message, _array_head(len(gossip)), *gossip))
-        return self._compressed(data)
+        count = _array_head(len(gossip)) if gossip else b"\x80"
+        data = b"".join((_VERSION, self._label(reader), b"\x82", message, count, *gossip))
+        return self._compressed(data) if self._compress else data
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
         """Read a datagram, or raise :class:`~rumor.errors.ProtocolError`."""
         message, items = as_list(self._open(data, (self._mine,), DATAGRAM_BYTES_MAX), 2)
-        return build(MESSAGES, message), each(gossip_item)(items)
+        return build(MESSAGES, message), () if items == [] else _gossip_items(items)
 
     def pack_frame(self, item: Request | Reply, reader: Name | None = None) -> bytes:
         """Write a frame, with its length, to one member or to any."""
-        head = bytes((VERSION,)) + self._label(reader or "")
+        head = _VERSION + self._label(reader or "")
         body = self._compressed(head + cbor2.dumps(encoded_fields(item)))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 

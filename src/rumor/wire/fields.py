@@ -13,7 +13,7 @@ from enum import IntEnum
 from functools import lru_cache
 from ipaddress import ip_address
 from math import isfinite
-from operator import attrgetter
+from operator import attrgetter, call
 from types import NoneType
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -366,15 +366,14 @@ def build(table: Table, value: Any) -> Any:
 
 
 def _make(cls: type[Any], checks: tuple[Check, ...], values: Any) -> Any:
-    values = as_list(values, len(checks))
-    return cls(*[check(value) for check, value in zip(checks, values)])  # noqa: B905  # as long
+    return cls(*map(call, checks, as_list(values, len(checks))))
 
 
 def encoded_fields(item: GossipItem | Message | Request | Reply) -> list[Any]:
     """Return the list that represents an item in CBOR: its kind and its fields."""
     cls = type(item)
     values = _GETTERS[cls](item)
-    if cls not in _PLAIN:
+    if cls not in _PLAIN and not (type(item) is Ack and item.coordinate is None):
         values = map(_encodable, values)
     return [KINDS[cls], *values]
 

@@ -121,7 +121,7 @@ def test_seeds_that_lead_only_to_the_member_itself_are_no_join() -> None:
 
     assert Refused(Refusal.SELF) == answer.reply
     assert [Completed(8, 0)] == only(Completed, effects)
-    assert [Completed(9, 0)] == only(Completed, bench.join(other, tag=9))
+    assert [other] == [one.to for one in only(SendRequest, bench.resolve(other))], "a balancer"
 
 
 def test_a_join_without_seeds_is_completed_at_once() -> None:
@@ -207,6 +207,7 @@ def member(name: str, *others: str, seeds: tuple[int, ...]) -> Bench:
     """Return a member of a cluster without a name, which knows the others and has these seeds."""
     bench = Bench(*others, config=QUIET, name=name, has_cluster_name=False)
     bench.step(JoinRequested(1, seeds))
+    bench.resolve(*map(address_of, others))
     return bench
 
 
@@ -248,3 +249,11 @@ def test_a_user_may_merge_clusters_without_a_name() -> None:
     assert isinstance(request.request, Join)
     assert isinstance(request.request.request, Compare)
     assert not isinstance(answer.reply, Refused | Same)
+
+
+def test_a_seed_that_starts_late_is_joined_although_both_sides_have_members() -> None:
+    """The user's request to join it has not been fulfilled yet."""
+    early = Bench("a", config=QUIET, name="x", has_cluster_name=False)
+    early.join([])
+
+    assert Refused(Refusal.OTHER_CLUSTER) != contact(early, member("y", "b", seeds=()))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -226,3 +227,41 @@ async def test_something_that_is_no_seed_is_refused(
         with pytest.raises(ConfigError, match="no member was contacted"):
             await a.join([seed])
         assert 0 == await a.join([])
+
+
+async def test_a_silent_name_does_not_hide_the_other_results_of_a_discovery(
+    autojump_clock: Clock, names: Names, run: Any
+) -> None:
+    """The DNS server of one host name does not answer."""
+
+    async def discover() -> list[Address]:
+        return [("silent.example", PORT), ("10.0.0.1", PORT)]
+
+    async with run("a", "10.0.0.1"), run("b", "10.0.0.2", discover) as b:
+        assert "a" in b.members
+
+
+async def test_all_seeds_count_even_if_they_are_many_or_have_one_name(
+    autojump_clock: Clock, run: Any
+) -> None:
+    """There are more functions than `seeds_max`, and only the first finds a member."""
+
+    async def discover(number: int) -> list[Address]:
+        return [] if number else [("10.0.0.1", PORT)]
+
+    seeds = [partial(discover, number) for number in range(FAST.seeds_max + 1)]
+    async with run("a", "10.0.0.1"), run("b", "10.0.0.2", *seeds) as b:
+        assert "a" in b.members
+
+
+async def test_clusters_with_a_default_name_stay_apart_when_the_address_of_a_seed_is_reused(
+    autojump_clock: Clock, run: Any
+) -> None:
+    """A member of another application starts at the address of the shop's seed."""
+    run = partial(run, cluster="default", cluster_is_unique=False)
+    async with run("shop-2", "10.0.0.2") as shop, run("mail-1", "10.0.1.1") as mail:
+        async with run("shop-1", "10.0.0.1") as seed:
+            await shop.join([seed.address])
+        async with run("mail-2", "10.0.0.1", mail.address):
+            await trio.sleep(30)
+            assert ["shop-1", "shop-2"] == sorted(shop.members)

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from catalog.config import JOIN_SECONDS, UNIX
-from catalog.interfaces.cli.parser import DEFAULT_AGENT, add_command, address, count, seconds
+from catalog.interfaces.cli.parser import DEFAULT_AGENT, add_command, address, count, seconds, seed
 
 __all__ = ["add_commands"]
 
@@ -93,11 +93,11 @@ def _add_gossip_flags(agent: argparse.ArgumentParser) -> None:
     )
     agent.add_argument(
         "--join",
-        type=address,
+        type=seed,
         action="append",
         default=[],
         metavar="HOST:PORT",
-        help="an agent of the cluster; may be repeated, one that answers is enough",
+        help="an agent of the cluster, or an SRV name; may be repeated, one that answers is enough",
     )
     agent.add_argument(
         "--join-timeout",
@@ -133,7 +133,7 @@ def _add_wan_flags(agent: argparse.ArgumentParser) -> None:
     )
     agent.add_argument(
         "--retry-join-wan",
-        type=address,
+        type=seed,
         action="append",
         default=[],
         metavar="HOST:PORT",

@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from catalog.config import PORT
 from catalog.interfaces.cli.exit_status import USAGE, Failure
-from quorumkit.addresses import parse_address
+from quorumkit.addresses import is_srv_name, parse_address
 
 __all__ = [
     "AGENT_VARIABLE",
@@ -144,6 +144,11 @@ def address(text: str) -> str:
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"address must be host:port: {error}") from None
     return text
+
+
+def seed(text: str) -> str:
+    """Return `HOST:PORT` or the name of SRV records as it is; refuse anything else."""
+    return text if is_srv_name(text) else address(text)
 
 
 def _number(text: str, least: int, what: str) -> int:
