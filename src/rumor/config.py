@@ -17,7 +17,7 @@ from attrs import Attribute, evolve, fields, frozen
 from rumor.errors import ConfigError
 
 ENVELOPE_BYTES_MAX = 80
-"""What the wire adds to a datagram's message and updates: version, cluster's name, lengths."""
+"""Bytes that the wire format adds to a datagram: version, label and lengths."""
 
 DATAGRAM_BYTES_MIN = 1232
 """Below this, an Alive update with metadata at its limit may find no room beside a message. It is
@@ -26,7 +26,7 @@ what every IPv6 link carries."""
 
 @frozen(kw_only=True)
 class Config:
-    """How fast to detect, how much to send. The defaults are the LAN preset.
+    """The times and limits of an agent. The defaults are the LAN preset.
 
     Raises :class:`~rumor.errors.ConfigError` for values that make no sense, alone or together.
     """
@@ -38,23 +38,22 @@ class Config:
     0.1 to 10 s."""
 
     probe_timeout: float = 0.5
-    """How long a direct ping may take before helpers are asked; above the 99th percentile of the
-    round trip time, and well below ``probe_interval``, so that the helpers' answers arrive."""
+    """Timeout of a direct ping, after which helpers are asked. Set it above the 99th percentile of
+    the round trip time, and well below ``probe_interval``."""
 
     indirect_probes: int = 3
     """Helpers asked when a ping stays unanswered (the paper's k)."""
 
     stream_probe: bool = True
-    """Whether the target is also asked over a stream then. Where a firewall lets TCP through but
-    not UDP, this keeps members from being suspected; it costs one connection for each ping that
-    stays unanswered."""
+    """Also ping over TCP when a ping stays unanswered, so that a firewall that blocks UDP causes no
+    suspicions."""
 
     awareness_max: int = 8
     """Upper bound of the local health score; probe times stretch by up to one more than this."""
 
     buddy: bool = True
-    """Tell a suspect first, on any message to it, that it is accused; and an accuser what it has
-    missed (Lifeguard's buddy system). Off for measurements only."""
+    """Put the accusation first in each message to a suspect (Lifeguard's buddy system). Disable it
+    only for measurements."""
 
     # --- suspicion (SWIM §4.2, Lifeguard's dynamic timeout) ---
 
@@ -71,16 +70,16 @@ class Config:
     # --- dissemination (SWIM §4.1) ---
 
     gossip_interval: float = 0.2
-    """Time between two rounds of gossip while there is something to tell."""
+    """Time between two rounds of gossip while updates wait to be sent."""
 
     gossip_nodes: int = 3
-    """Members told in each round, and at once when something new is learnt."""
+    """The fan-out: the number of members to which each round of gossip is sent."""
 
     gossip_at_once: bool = True
-    """Tell a few members of news at once, not at the next round. Off for measurements only."""
+    """Send new updates at once, not in the next round. Disable it only for measurements."""
 
     gossip_to_dead: float = 30.0
-    """How long after its death a member is still told of it, so that it may refute."""
+    """Time for which a failed member still receives gossip, so that it can refute."""
 
     transmit_multiplier: float = 4.0
     """Lambda: an update is sent lambda * ceil(log10(members + 1)) times by each member."""
@@ -89,8 +88,8 @@ class Config:
     """Largest datagram; below the path's MTU, so that nothing is fragmented."""
 
     compression: bool = False
-    """Whether to compress long datagrams and streams, before they are sealed: fewer bytes for more
-    CPU. All members read both, so it may be switched member by member."""
+    """Compress long datagrams and streams before encrypting them. All members read both forms, so
+    the setting can be changed on one member at a time."""
 
     # --- push-pull and reconnection ---
 
@@ -103,19 +102,19 @@ class Config:
     alone tries at every probe interval."""
 
     stream_timeout: float = 10.0
-    """How long one exchange, dialling included, may take."""
+    """Timeout of one request over TCP, including the time to connect."""
 
     # --- leaving and forgetting ---
 
     leave_acks: int = 3
-    """Members that must confirm a farewell before ``leave`` returns (fewer if there are fewer)."""
+    """Members that must acknowledge the leave message before ``leave`` returns."""
 
     leave_timeout: float = 5.0
-    """How long ``leave`` waits for them."""
+    """Timeout for these acknowledgements."""
 
     tombstone_time: float = 86_400.0
-    """How long a failed or departed member is remembered; longer than any partition that should
-    heal without the help of a seed."""
+    """Time for which a failed or departed member stays in the list. After a longer partition only
+    seeds can connect both sides."""
 
     conflict_interval: float = 30.0
     """At most one notification in this time about each member whose name is used twice."""
@@ -123,18 +122,18 @@ class Config:
     # --- limits ---
 
     members_max: int = 65_536
-    """Members remembered. For a newcomer beyond it one that is gone is forgotten; if there is none,
-    the newcomer is ignored and counted."""
+    """Size of the member list. If it is full, a new member replaces a failed or departed one, or
+    else is ignored and counted."""
 
     events_max: int = 512
-    """User events remembered, to recognise those heard before and to tell members that come late.
-    Half as many may wait to be passed on; then ``broadcast`` refuses."""
+    """User events that are kept to detect duplicates and to send them to new members. ``broadcast``
+    raises an error while half as many wait to be sent."""
 
     query_multiplier: float = 16.0
     """A query is open for this many gossip intervals, times log10(members + 1) rounded up."""
 
     queries_max: int = 64
-    """Queries of our own that are open at a time; then the next is refused."""
+    """Open queries of this member; further ones are refused."""
 
     answers_max: int = 65_536
     """Members whose answers to one query are taken; more are dropped and counted."""
@@ -143,10 +142,10 @@ class Config:
     """Pings made for others at a time; requests beyond it are ignored and counted."""
 
     seeds_max: int = 64
-    """Seeds remembered; the oldest give way."""
+    """Seeds that are kept; the oldest are dropped."""
 
     inbox_max: int = 4_096
-    """Datagrams taken from the socket in one go; more are left to the next."""
+    """Datagrams that are read from the socket in one batch."""
 
     exchanges_max: int = 64
     """Streams served at a time, and dialled at a time; more are closed, or wait."""
@@ -156,7 +155,7 @@ class Config:
     with the usual metadata."""
 
     subscriber_events_max: int = 1_024
-    """Events kept for a subscriber that does not read; then it is told how many it lost."""
+    """Unread events of one subscriber; further ones are replaced by ``EventsLost``."""
 
     def __attrs_post_init__(self) -> None:
         """Refuse settings that make no sense."""
@@ -196,7 +195,7 @@ class Config:
         """Members across continents: slower to accuse, fewer bytes.
 
         More helpers are asked: where the link between two sites fails, those at either end of it
-        know no detour.
+        cannot help.
         """
         return evolve(
             cls(),

@@ -1,14 +1,14 @@
-"""Every error that rumor raises; each says what became of the state and what to do next.
+"""The exceptions of rumor; each message says what state things are in and what to do next.
 
 RumorError
 ├── ConfigError            also a ValueError: a setting is out of its range, nothing was started
 ├── JoinFailed             no seed answered; the agent keeps its list and may try again
 ├── MetaTooLarge           also a ValueError: the metadata exceeds its limit, the old stays
-├── EventTooLarge          also a ValueError: the event exceeds its limits, nobody was told
-├── QueryInvalid           also a ValueError: a query or answer is too long, or makes no sense
-├── KeysIncomplete         an order about keys was not carried out by all; `report` says more
-├── NotFailed              also a ValueError: a member to dismiss lives, or is unknown; it stays so
-├── Overloaded             too many events or queries are under way; nobody was told, try later
+├── EventTooLarge          also a ValueError: the event exceeds its limits, it was not sent
+├── QueryInvalid           also a ValueError: a query or answer is too long, or invalid
+├── KeysIncomplete         not all members carried out a key operation; see `report`
+├── NotFailed              also a ValueError: a member to dismiss is alive or unknown
+├── Overloaded             too many events or queries are under way; nothing was sent, try later
 ├── AgentClosed            the agent has left or was closed; open a new one
 └── ProtocolError          bytes from the network are not ours; they are dropped and counted
     ├── ForeignCluster     they are well formed, but of another cluster
@@ -24,7 +24,7 @@ class RumorError(Exception):
 
 
 class ConfigError(RumorError, ValueError):
-    """A setting makes no sense. Nothing was started; correct the setting that is named."""
+    """A setting is invalid. Nothing was started; correct the setting that is named."""
 
 
 class JoinFailed(RumorError):
@@ -40,18 +40,18 @@ class MetaTooLarge(RumorError, ValueError):
 
 
 class EventTooLarge(RumorError, ValueError):
-    """An event's name or payload exceeds its limit in bytes. Nobody was told; shorten it."""
+    """An event's name or payload exceeds its limit in bytes. It was not sent; shorten it."""
 
 
 class QueryInvalid(RumorError, ValueError):
-    """A query or an answer is too long or makes no sense. Nobody was asked or told; correct it."""
+    """A query or an answer is too long or invalid. It was not sent; correct it."""
 
 
 class KeysIncomplete(RumorError):
-    """Not all living members have carried out an order about keys, or could without being cut off.
+    """Not all living members have carried out a key operation, or it would lock some out.
 
     The message says what was changed; all members still understand each other. `report` is the
-    :class:`~rumor.KeyReport`: who obeyed, who failed and why, who is silent.
+    :class:`~rumor.KeyReport`: the answer or the error of each member.
     """
 
     def __init__(self, message: str, report: object) -> None:
@@ -60,11 +60,11 @@ class KeysIncomplete(RumorError):
 
 
 class NotFailed(RumorError, ValueError):
-    """A member cannot be dismissed: it lives, or nobody knows it. Nothing changed."""
+    """A member cannot be dismissed: it is alive or unknown. Nothing changed."""
 
 
 class Overloaded(RumorError):
-    """Too many events or queries are under way. Nobody was told; try again in a second."""
+    """Too many events or queries are under way. Nothing was sent; try again in a second."""
 
 
 class AgentClosed(RumorError):

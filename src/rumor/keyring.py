@@ -1,12 +1,12 @@
-"""Keys: what the members of a cluster share, and others have not.
+"""The symmetric keys with which the members of a cluster encrypt their messages.
 
 A keyring holds one *primary* key, which encrypts, and any number of others, which only decrypt.
 So the key of a running cluster is changed in three rounds, each finished everywhere before the
 next begins, and no packet is lost on the way::
 
-    ring.install(new)       # everywhere: whoever uses it will be understood
+    ring.install(new)       # everywhere: decrypt with it
     ring.use(new)           # everywhere: encrypt with it
-    ring.remove(old)        # everywhere: what the old key sealed is refused from now on
+    ring.remove(old)        # everywhere: refuse packets with the old key
 
 The cipher is AES in Galois/Counter mode (NIST SP 800-38D) by the ``cryptography`` package, which is
 imported when the first keyring is made: ``pip install quorumkit[encryption]``.
@@ -36,7 +36,7 @@ TAG_BYTES: Final = 16
 
 
 class Keyring:
-    """The keys of one agent; it may be changed at any time, and holds for the next packet.
+    """The keys of one agent; a change applies from the next packet on.
 
     Keys are 16, 24 or 32 random bytes: see :meth:`new_key`. Raises
     :class:`~rumor.errors.ConfigError` for anything else, and if ``cryptography`` is missing.
@@ -64,7 +64,7 @@ class Keyring:
 
     @staticmethod
     def fingerprint(key: bytes) -> str:
-        """Name a key without telling it: the first bytes of its SHA-256, as hexadecimal digits."""
+        """Identify a key without revealing it, by the first bytes of its SHA-256."""
         return sha256(key).digest()[:FINGERPRINT_BYTES].hex()
 
     @property
@@ -91,7 +91,7 @@ class Keyring:
         self._primary = key
 
     def remove(self, key: bytes) -> None:
-        """Refuse what this key sealed; it must not be the primary key."""
+        """Stop decrypting with this key; it must not be the primary key."""
         if key == self._primary:
             raise ConfigError("the primary key cannot be removed; use another one first")
         self._ciphers.pop(key, None)
@@ -102,7 +102,7 @@ class Keyring:
         return sealed
 
     def decrypt(self, nonce: bytes, sealed: bytes, label: bytes) -> bytes:
-        """Give the data back if one of the keys sealed it under this label.
+        """Decrypt data that was encrypted with one of the keys and bound to this label.
 
         Raises :class:`~rumor.errors.NotAuthentic` otherwise; the cipher says no more than that.
         """

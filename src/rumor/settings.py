@@ -5,7 +5,7 @@
     seeds = ["10.0.0.2:7946", "10.0.0.3:7946"]
     keys = ["pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="]     # openssl rand -base64 32
 
-    [meta]                      # what this member says of itself
+    [meta]                      # metadata that all members see
     role = "shop"
 
     [gossip]                    # fields of `Config`
@@ -31,7 +31,7 @@ from typing import Final, TypedDict
 
 from attrs import field, frozen
 
-from quorumkit.addresses import parse_address
+from quorumkit.addresses import is_srv_name, parse_address
 from quorumkit.settings import make, read
 from rumor.config import Config
 from rumor.core.messages import Address, Name
@@ -45,12 +45,12 @@ TABLES: Final = ("gossip", "meta")
 
 
 class Parts(TypedDict):
-    """What `open_agent` takes besides a name."""
+    """The arguments of `open_agent` except the name."""
 
     bind: Address
     advertise: Address | None
-    seeds: tuple[Address, ...]
-    cluster: str
+    seeds: tuple[Address | str, ...]
+    cluster: str | None
     keyring: Keyring | None
     snapshot: Path | None
     meta: Mapping[str, str]
@@ -64,21 +64,21 @@ def _parts(value: Iterable[str] | str) -> tuple[str, ...]:
 
 @frozen(kw_only=True)
 class Settings:
-    """What one agent has to be told; `ConfigError` if it makes no sense. See `open_agent`."""
+    """The settings of one agent, see `open_agent`; raises `ConfigError` for invalid ones."""
 
     name: Name
     """Unique in the cluster."""
     bind: str = "127.0.0.1:0"
     """Numeric `host:port`, UDP and TCP."""
     advertise: str | None = None
-    """Where the others find this agent, if not at `bind`."""
+    """The address at which others reach this agent, if it is not `bind`."""
     seeds: tuple[str, ...] = field(default=(), converter=_parts)
-    """Addresses of some members; one that answers is enough."""
-    cluster: str = "default"
+    """`host:port` of some members, or names of SRV records; one that answers is enough."""
+    cluster: str | None = None
     keys: tuple[str, ...] = field(default=(), converter=_parts, repr=False)
-    """As base64; the first one seals, all of them open."""
+    """As base64; the first one encrypts, and all of them decrypt."""
     snapshot: Path | None = None
-    """A file in which the agent notes whom it knows."""
+    """A file in which the agent stores the members that it knows."""
     meta: Mapping[str, str] = MappingProxyType({})
     gossip: Config = field(factory=Config)
 
@@ -86,11 +86,13 @@ class Settings:
         self.parts()
 
     def parts(self) -> Parts:
-        """Make what `open_agent` needs, anew for each call; nothing is opened yet."""
+        """Return new arguments for `open_agent`; nothing is opened yet."""
         return Parts(
             bind=_parse_address(self.bind, "bind"),
             advertise=_parse_address(self.advertise, "advertise") if self.advertise else None,
-            seeds=tuple(_parse_address(seed, "seeds") for seed in self.seeds),
+            seeds=tuple(
+                seed if is_srv_name(seed) else _parse_address(seed, "seeds") for seed in self.seeds
+            ),
             cluster=self.cluster,
             keyring=Keyring(*map(_parse_key, self.keys)) if self.keys else None,
             snapshot=self.snapshot,

@@ -1,1 +1,1 @@
-"""The protocol without I/O, clock or global randomness: facts in, orders out."""
+"""The protocol without I/O, clock or global randomness: events go in, effects come out."""

@@ -15,7 +15,7 @@ So a comparison without a difference costs 16 bytes in a ping that is sent anywa
 answer pings over a stream only receive no fingerprint; after each such answer the lists are
 compared.
 
-A new member knows nobody. It begins with ``Push(its record, wanted=None)`` and receives the whole
+A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
 
 User events are compared and completed in the same way, and the Lamport clocks are synchronized.

@@ -8,7 +8,7 @@ the interval and the timeout of its probes by one more interval.
 
 These are the rules of the paper. Some implementations count a failed probe only by the missing
 nacks, and stretch the interval but not the timeout. We add one rule: a member that is alone has
-nobody to probe, so its score falls by one in each period.
+no target to probe, so its score falls by one in each period.
 """
 
 from __future__ import annotations

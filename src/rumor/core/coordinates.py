@@ -2,22 +2,18 @@
 
 Vivaldi (Dabek, Cox, Kaashoek, Morris: "Vivaldi: A Decentralized Network Coordinate System",
 SIGCOMM 2004) gives each member a point in a space of few dimensions such that the distance of two
-points predicts the round trip time. Imagine a spring between each pair of members, at rest when it
-is as long as their round trip. Whoever measures a round trip moves a little along that one spring;
-in the end the whole net lies with little tension.
+points predicts the round trip time. The model is a spring between each pair of members, whose rest
+length is their round trip time. After each measurement a member moves a little along that spring.
 
-- The step depends on who is surer (§3.4): each point carries an *error*, and one's own step is
-  weighted by its share of both errors.
-- A *height* above the space (§5.4) is the way from a member to the network's core, which every
-  route of it takes: it adds to all distances.
+- Each coordinate has an *error* estimate (§3.4). The member with the larger error moves farther.
+- A *height* (§5.4) models the member's access link, and adds to all of its distances.
 - An *adjustment*, the mean of what the last measurements were off by, corrects what no space can
   fit (Ledlie, Gardner, Seltzer: "Network Coordinates in the Wild", NSDI 2007, §4).
 - From each member the median of the last few measurements counts, not a single slow one (ibid.).
 - A weak pull towards the origin (ibid., "gravity") keeps the net as a whole from drifting away.
 
-All lengths are seconds. The numbers below are Serf's. Whatever a peer sends, and whatever is
-measured, the point stays finite: what does not fit is left out, and if arithmetic fails all the
-same, the point begins anew at the origin.
+All lengths are seconds. The numbers below are Serf's. Invalid coordinates and measurements are
+ignored. After an overflow the coordinate is reset to the origin.
 """
 
 from __future__ import annotations
@@ -47,28 +43,28 @@ GRAVITY_RADIUS = 150.0
 ADJUSTMENT_SAMPLES = 20
 FILTER_SAMPLES = 3
 ROUND_TRIP_MAX = 10.0
-"""A longer round trip is a pause of somebody's process, not a distance."""
+"""A longer round trip is caused by a paused process, and is ignored."""
 TINY = 1e-6
 FARTHEST = 1e6
-"""No honest number of a point is larger; what is much larger does not fit into an ack."""
+"""Limit for the sum of the absolute values in a coordinate."""
 
 ORIGIN = Coordinate((0.0,) * DIMENSIONS, ERROR_MAX, 0.0, HEIGHT_MIN)
 
 
 def raw_distance(one: Coordinate, two: Coordinate) -> float:
-    """The way through the space, and up and down the heights."""
+    """Return the Euclidean distance plus both heights, in seconds."""
     return dist(one.vector, two.vector) + one.height + two.height
 
 
 def distance(one: Coordinate, two: Coordinate) -> float:
-    """The round trip time between two points, in seconds, as far as can be told."""
+    """Estimate the round trip time between two coordinates, in seconds."""
     raw = raw_distance(one, two)
     adjusted = raw + one.adjustment + two.adjustment
     return adjusted if adjusted > 0 else raw
 
 
 def is_sound(coordinate: Coordinate) -> bool:
-    """Tell whether one can reckon with a point; it may be of any origin."""
+    """Return true if a coordinate, which may come from the network, is finite and in range."""
     numbers = (*coordinate.vector, coordinate.error, coordinate.adjustment, coordinate.height)
     return (
         len(coordinate.vector) == DIMENSIONS
@@ -80,7 +76,7 @@ def is_sound(coordinate: Coordinate) -> bool:
 
 @define
 class Vivaldi:
-    """One's own point, and what is kept to move it well."""
+    """The coordinate of this member, and the recent measurements that update it."""
 
     random: Random
     point: Coordinate = ORIGIN
@@ -89,14 +85,14 @@ class Vivaldi:
     _recent: dict[Name, tuple[float, ...]] = field(factory=dict)
 
     def measure(self, name: Name, round_trip: float) -> bool:
-        """Note the round trip to a member; false if it cannot be one."""
+        """Record the round trip time to a member; return false if it is out of range."""
         if not 0 <= round_trip <= ROUND_TRIP_MAX:
             return False
         self._recent[name] = (*self._recent.get(name, ()), round_trip)[-FILTER_SAMPLES:]
         return True
 
     def observe(self, name: Name, other: Coordinate, round_trip: float) -> bool:
-        """Move after measuring the round trip to a member at `other`; false if it is left out."""
+        """Update the coordinate by a round trip to `other`; return false for invalid input."""
         if not (is_sound(other) and self.measure(name, round_trip)):
             return False
         usual = max(self.measured(name) or 0.0, TINY)
@@ -111,7 +107,7 @@ class Vivaldi:
         return True
 
     def measured(self, name: Name) -> float | None:
-        """Return the round trip time to a member as it was lately; ``None``: nobody knows."""
+        """Return the median of the recent round trip times to a member, or ``None``."""
         recent = self._recent.get(name)
         return median(recent) if recent else None
 
@@ -137,7 +133,7 @@ class Vivaldi:
         self.point = Coordinate(mine.vector, mine.error, adjustment, mine.height)
 
     def _fall(self) -> None:
-        """Be pulled towards the origin, the more the farther away."""
+        """Apply gravity, which grows with the distance from the origin."""
         pull = distance(ORIGIN, self.point) / GRAVITY_RADIUS
         self.point = self._pushed(self.point, ORIGIN, -pull * pull, self.point.error)
 
@@ -163,10 +159,10 @@ class Vivaldi:
 
 
 def _direction(random: Random) -> list[float]:
-    """Where to go from a point that somebody else is at, too.
+    """Return the direction in which to move away from a member with the same coordinate.
 
-    "a unit vector in a randomly chosen direction" (§2.3), another one each time: with one for good,
-    members that are all alike, as in one rack, come to rest in the wrong places.
+    "a unit vector in a randomly chosen direction" (§2.3), another one each time: with a fixed one,
+    members with equal distances, as in one rack, converge to wrong coordinates.
     """
     while True:
         away = [random.random() - 0.5 for _ in range(DIMENSIONS)]

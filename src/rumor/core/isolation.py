@@ -1,7 +1,7 @@
 """Isolation: a member that received nothing does not trust its own accusations.
 
 Lifeguard's local health (:mod:`rumor.core.awareness`) makes a member slower to accuse when it is
-itself slow. But a member that is cut off, or whose machine was suspended, still accuses everybody
+itself slow. But a member that is cut off, or whose machine was suspended, still accuses all others
 in the end. When it returns it must not persuade the others, who were connected all the time. So:
 
 - If nothing at all has arrived between the ping and the end of the period, neither an ack nor a

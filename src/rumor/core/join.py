@@ -11,7 +11,7 @@ addresses is enough:
       │          │ ◄────────────────────── ReplyReceived │
       │ ◄─────── │ Completed                             │  soon after the first answer
 
-A member whose address is silent holds up nobody: if no address answers within ``probe_timeout``,
+A silent address does not delay the others: if no address answers within ``probe_timeout``,
 some more are tried.
 
 While the agent runs, :func:`reconnect` tries members that failed, and resolves the seeds again. So
@@ -62,13 +62,13 @@ class PendingSeed:
     untried: list[Contact] | None = None
     """``None`` until the seed is resolved."""
     limit: int = PARALLEL
-    """How many of its addresses may be tried without having failed."""
+    """The number of its addresses that may be tried at the same time."""
     trying: int = 0
     has_answered: bool = False
 
     @property
     def is_done(self) -> bool:
-        """Whether one address has answered, or none is left."""
+        """True if one address has answered, or none is left."""
         return self.has_answered or (self.untried == [] and not self.trying)
 
 

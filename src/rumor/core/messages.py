@@ -253,11 +253,11 @@ class Query:
     address: Address
     """The address of the origin, which a new member may not know yet."""
     milliseconds: int
-    """How long the origin accepts answers."""
+    """The time for which the origin accepts answers."""
     acks: bool
     """True if each receiver shall send a :class:`QueryAck`."""
     relays: int
-    """How many other members relay each answer, in addition to sending it directly."""
+    """The number of members that relay each answer, which is also sent directly."""
     names: tuple[Name, ...] = ()
     """Only these members answer; empty: all."""
     tags: tuple[tuple[str, str], ...] = ()

@@ -10,7 +10,7 @@
 
 Targets are taken from a shuffled list, not chosen at random each time. This bounds the time until a
 failure is detected (§4.3). A target that has not answered at the end of the period is suspected. An
-answer over a stream counts (an addition of memberlist): if only datagrams are blocked, nobody is
+answer over a stream counts (an addition of memberlist): if only datagrams are blocked, no member is
 dead. The member's local health stretches all its times.
 """
 
@@ -55,7 +55,7 @@ def begin_period(state: State) -> None:
     state.schedule.set((Due.PROBE, 0), state.now + scale * config.probe_interval)
     target = _next_target(state)
     if target is None:
-        state.awareness.improve()  # nobody is left to be accused
+        state.awareness.improve()  # no successful probe can lower the score
         return
     if scale == 1 and state.members.size == len(state.members):
         _postpone_chores(state)

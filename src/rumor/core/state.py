@@ -152,7 +152,7 @@ refutation is corrected by others when it acts on old information; one that miss
 
 LEAP_MAX = 1 << 32
 """Clocks and incarnations that are farther ahead than this are refused: no correct member counts so
-fast, and nobody could refute the highest number."""
+fast, and the highest number could not be refuted."""
 
 MEMBERS_MIN = 10
 """Smaller clusters send each item as often as a cluster of this size: the paper's logarithm is too
@@ -234,7 +234,7 @@ class State:
 
     @property
     def has_left(self) -> bool:
-        """Whether this member has left the cluster."""
+        """True if this member has left the cluster."""
         return self.pending_leave is not None
 
     def next_sequence(self) -> int:

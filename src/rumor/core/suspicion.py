@@ -5,8 +5,6 @@ each *independent* confirmation: many accusers are right, a single one may itsel
 party. After C of K expected confirmations the suspicion lasts, from its start,
 
     max - (max - min) * ln(C + 1) / ln(K + 1)        but never less than min.
-
-Nothing here knows a clock or a list of members: arithmetic, and the names heard so far.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ def suspicion_time(multiplier: float, members: int, probe_interval: float) -> fl
 
 
 def timeout(confirmations: int, expected: int, shortest: float, longest: float) -> float:
-    """How long a suspicion lasts in all, in seconds, after that many confirmations."""
+    """Return the duration of a suspicion with that many confirmations, in seconds."""
     if expected < 1:
         return shortest
     fraction = log(confirmations + 1) / log(expected + 1)
@@ -34,12 +32,12 @@ def timeout(confirmations: int, expected: int, shortest: float, longest: float) 
 
 
 def transmit_limit(multiplier: float, members: int) -> int:
-    """How often a member passes on one update: multiplier * ceil(log10(members + 1)) (§4.1)."""
+    """Return the transmissions of one update: multiplier * ceil(log10(members + 1)) (§4.1)."""
     return ceil(multiplier * ceil(log10(members + 1)))
 
 
 def exchange_scale(members: int) -> int:
-    """By how much the exchange interval grows in large clusters: 1 up to 32 members, 2 up to 64."""
+    """Return the factor for the exchange interval: 1 up to 32 members, 2 up to 64, and so on."""
     return 1 if members <= 32 else ceil(log2(members) - 5) + 1
 
 
@@ -54,12 +52,12 @@ class Suspicion:
     expected: int
     """Confirmations that bring the timeout down to the shortest (Lifeguard's K)."""
     accusers: dict[Name, None] = field(factory=dict)
-    """Who said so, in order; the first opened the suspicion and is not a confirmation."""
+    """The accusers, in order; the first opened the suspicion and is not a confirmation."""
     is_extended: bool = False
-    """Whether the suspect was given its time again after an isolation of ours."""
+    """True if the timeout was restarted after an isolation of this member."""
 
     def confirm(self, accuser: Name) -> bool:
-        """Count an accuser; tell whether that is news which brings the end nearer."""
+        """Count an accuser; return true if this shortens the timeout."""
         if accuser in self.accusers or len(self.accusers) > self.expected:
             return False
         self.accusers[accuser] = None

@@ -217,7 +217,7 @@ def _on_dead(state: State, dead: Dead) -> None:
     """Suspect a member that another one declared dead; no further confirmation is needed.
 
     In SWIM this message takes effect at once. But a member that was isolated sends it about
-    everybody when it returns. So the accused always has the shortest suspicion time to refute, from
+    all others when it returns. So the accused has the shortest suspicion time to refute, from
     when this member first heard of the suspicion. After a real crash most of it has passed already.
     """
     name, incarnation, accuser = dead.name, dead.incarnation, dead.accuser

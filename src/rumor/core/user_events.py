@@ -9,7 +9,7 @@ its cause, and (clock, identity) is an order on which all members agree.
 
 Each member remembers the latest ``events_max`` events in this order. They show which events were
 received already, and are sent to new members in an exchange. Events that are older than all of them
-are refused, because nobody can tell whether they were delivered: a process delivers an event at
+are refused, because they may have been delivered before: a process delivers an event at
 most once.
 
 A member that knows the clock at which its predecessor ended delivers only later events. It still

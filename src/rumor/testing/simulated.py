@@ -1,8 +1,8 @@
-"""`simulate`: your application on a cluster in trouble, seed after seed.
+"""`simulate` runs your application on clusters with random faults.
 
 Each member is an agent of `open_agent` on a network in memory, in virtual time, with an application
-of yours. First come troubles. Then the network is whole, and all run again but for some that stay
-away: now your applications must come to agree, and go on to.
+of yours. First there are crashes and partitions. Then the network heals and most members run again:
+now your applications must converge, and stay converged.
 
 So that a run is the same whenever it is repeated, the order of tasks that may run is drawn from a
 generator with a seed. trio has no public way to ask for that; `seeded` does what pytest-trio does.
@@ -37,21 +37,21 @@ SETTLING = 100.0
 """Periods of calm within which applications must agree, and exchanges of lists: three of them."""
 
 REST = 10
-"""Periods on end for which they must agree."""
+"""Consecutive periods for which they must agree."""
 
 TOLD_MAX = 20
-"""Troubles that an error tells, the last ones."""
+"""The number of recent faults that an error message lists."""
 
 
 class SimulationFailed(AssertionError):
-    """A seed found something: the text says what, and how to see it again."""
+    """A run found a violation; the message describes it and says how to repeat the run."""
 
 
 class Application(Protocol):
-    """What runs on each member; a new one for each of its lives."""
+    """The application of one member; each restart creates a new one."""
 
     async def run(self, agent: Agent) -> object:
-        """Do what it does, until it is cancelled. It may end by itself."""
+        """Run until cancelled; returning earlier is allowed."""
         ...
 
 
@@ -67,7 +67,7 @@ def simulate(
     periods: float = 60.0,
     config: Config | None = None,
 ) -> None:
-    """Run an application on clusters in trouble; in the end all must agree on what is so.
+    """Run an application on clusters with faults, and check that it converges after them.
 
     Args:
         application: makes an application, for each life of each member.
@@ -104,9 +104,9 @@ class _Run(Generic[A]):
     config: Config
     random: Random
     problem: Exception | None = None
-    """What was found."""
+    """The violation that this run found."""
     troubles: list[str] = field(factory=list)
-    """What befell the cluster, a line each."""
+    """The faults so far, one line for each."""
     _network: MemoryNetwork = field(init=False)
     _addresses: dict[Name, Address] = field(init=False)
     _running: dict[Name, A] = field(factory=dict)
@@ -118,7 +118,7 @@ class _Run(Generic[A]):
         self._addresses = {f"m{n}": (f"10.0.0.{n}", 7946) for n in range(1, self.members + 1)}
 
     async def play(self) -> None:
-        """Troubles, then calm, until something is found."""
+        """Inject faults and then stop them, until a violation is found."""
         async with trio.open_nursery() as nursery:
             for name in self._addresses:
                 nursery.start_soon(self._live, name, nursery)
@@ -130,7 +130,7 @@ class _Run(Generic[A]):
     # Members.
 
     async def _live(self, name: Name, nursery: trio.Nursery) -> None:
-        """One life of a member, from its start to its crash."""
+        """Run one process of a member, from its start to its crash."""
         address = self._addresses[name]
         seeds = [other for other in list(self._addresses.values())[:2] if other != address]
         with trio.CancelScope() as self._scopes[name]:
@@ -164,10 +164,10 @@ class _Run(Generic[A]):
     def _tell(self, trouble: str) -> None:
         self.troubles.append(f"{trio.current_time():8.2f} s  {trouble}")
 
-    # Their fate.
+    # Faults.
 
     async def _trouble(self, nursery: trio.Nursery) -> None:
-        """Crashes, returns and cuts, one after the other."""
+        """Inject crashes, restarts and partitions, one after the other."""
         period = self.config.probe_interval
         end = trio.current_time() + self.periods * period
         while trio.current_time() < end:
@@ -191,7 +191,7 @@ class _Run(Generic[A]):
             await trio.sleep(period * self.random.expovariate(0.2))
 
     async def _calm(self, nursery: trio.Nursery) -> None:
-        """All but perhaps one run again: they must agree, and go on to."""
+        """Restart all members except perhaps one; they must converge and stay converged."""
         self._network.heal()
         self._network.loss = 0.0
         away = self.random.choice([None, *self._addresses])
@@ -210,7 +210,7 @@ class _Run(Generic[A]):
             held = 0 if self.problem else held + 1
 
     def _disagrees(self) -> Exception | None:
-        """What the user has to say against the present state."""
+        """Return the error of the user's check for the present state."""
         try:
             self.outcome(dict(self._running))
         except Exception as error:  # noqa: BLE001 - whatever it raises is the answer
@@ -219,14 +219,14 @@ class _Run(Generic[A]):
 
 
 def is_weather(error: Exception) -> bool:
-    """Whether an application must expect this of a cluster in trouble."""
+    """Return true for errors that an application must expect while there are faults."""
     if isinstance(error, ExceptionGroup):
         return all(map(is_weather, error.exceptions))
     return isinstance(error, RumorError | trio.TooSlowError)
 
 
 def _story(seed: int, run: _Run[A]) -> str:
-    """The text of the error: what, after which troubles, and how to repeat it."""
+    """Return the error message: the violation, the recent faults, and how to repeat the run."""
     test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
     again = f"python -m pytest '{test}'" if test else f"python {' '.join(sys.argv)}"
     lines = "\n".join(f"    {line}" for line in run.troubles[-TOLD_MAX:])
@@ -238,7 +238,7 @@ def _story(seed: int, run: _Run[A]) -> str:
 
 @contextmanager
 def quiet() -> Iterator[None]:
-    """Keep rumor's warnings out of the log: all that they could say is done on purpose here."""
+    """Suppress rumor's warnings, which the injected faults would cause."""
     log = logging.getLogger("rumor")
     level = log.level
     log.setLevel(logging.ERROR)

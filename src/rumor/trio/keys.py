@@ -1,10 +1,9 @@
-"""The keys of the whole cluster, changed by one call while everybody goes on talking.
+"""Key operations on all members of a running cluster.
 
-Each order is a query (:mod:`rumor.core.queries`), so it travels sealed with the key that is in use,
-and everybody answers what became of it. A key is changed in three orders, each finished everywhere
-before the next begins: *install* the new one, so that all can read it; *use* it; *remove* the old.
-Before `use` and `remove` all members are asked what they hold: an order that would cut somebody
-off is not given.
+Each operation is a query (:mod:`rumor.core.queries`), so it is encrypted with the present key, and
+each member reports its result. A rotation takes three operations, each finished on all members
+before the next begins: *install* the new key, *use* it, and *remove* the old one. Before `use` and
+`remove` the keys of all members are listed: an operation that would lock one out is not sent.
 
 An answer is the members' keys by their fingerprints, the primary one first, and an error if there
 was one::
@@ -28,19 +27,19 @@ from rumor.keyring import FINGERPRINT_BYTES, Keyring
 from rumor.trio.polls import Poll, Response
 
 RESERVED: Final = "_rumor."
-"""What the names of queries begin with that agents ask each other; users see none of them."""
+"""The prefix of the agents' internal queries, which users do not receive."""
 
 KEYS_QUERY: Final = "_rumor.keys"
-"""The name of the queries that carry orders."""
+"""The name of the queries that carry key operations."""
 
 KEYS_RELAYS: Final = 2
-"""By how many others each answer is passed on, too."""
+"""The number of members that relay each answer."""
 
 ATTEMPTS: Final = 3
-"""How often an order is given to those who do not answer."""
+"""The number of times that an operation is sent to members that do not answer."""
 
 NAMES_BYTES_MAX: Final = 400
-"""If the names of the silent take no more than this, only they are asked again."""
+"""An operation is repeated only for the missing members if their names fit into this."""
 
 ERROR_BYTES_MAX: Final = 200
 
@@ -49,7 +48,7 @@ LIST, INSTALL, USE, REMOVE = b"l", b"i", b"u", b"r"
 
 @frozen
 class Held:
-    """What one member holds: fingerprints of keys, the primary one first."""
+    """The fingerprints of the keys of one member, the primary one first."""
 
     fingerprints: tuple[str, ...]
     error: str = ""
@@ -57,36 +56,36 @@ class Held:
 
 @frozen
 class KeyReport:
-    """What became of one order."""
+    """The result of one key operation."""
 
     held: Mapping[Name, Held]
-    """The answers by member: what it holds now."""
+    """The present keys of each member that answered."""
     silent: tuple[Name, ...]
-    """Living members that did not answer; nobody knows what they hold."""
+    """Living members that did not answer; their keys are unknown."""
 
     @property
     def failed(self) -> Mapping[Name, str]:
-        """Members that could not obey, and why."""
+        """The error of each member at which the operation failed."""
         return {name: held.error for name, held in self.held.items() if held.error}
 
     @property
     def is_complete(self) -> bool:
-        """Whether every living member has obeyed."""
+        """True if every living member has carried out the operation."""
         return not self.silent and not self.failed
 
     @property
     def keys(self) -> Mapping[str, int]:
-        """How many members hold each key, by its fingerprint."""
+        """The number of members that have each key, by fingerprint."""
         return Counter(each for held in self.held.values() for each in held.fingerprints)
 
     @property
     def primary(self) -> Mapping[str, int]:
-        """How many members encrypt with each key, by its fingerprint."""
+        """The number of members that encrypt with each key, by fingerprint."""
         return Counter(held.fingerprints[0] for held in self.held.values())
 
     def __str__(self) -> str:
         total = len(self.held) + len(self.silent)
-        parts = [f"{len(self.held) - len(self.failed)} of {total} members obeyed"]
+        parts = [f"{len(self.held) - len(self.failed)} of {total} members succeeded"]
         parts += [f"{name} could not: {error}" for name, error in sorted(self.failed.items())]
         if self.silent:
             parts.append(f"no answer from {', '.join(self.silent)}")
@@ -95,17 +94,17 @@ class KeyReport:
 
 @define
 class ClusterKeys:
-    """Orders to the keyrings of all members; see :attr:`rumor.Agent.keys`."""
+    """Operations on the keyrings of all members; see :attr:`rumor.Agent.keys`."""
 
     _keyring: Keyring
     _ask: Callable[[bytes, Sequence[Name]], AbstractAsyncContextManager[Poll]]
-    """Give an order to these members, or with no names to all."""
+    """Sends an operation to these members, or to all if there are no names."""
     _living: Callable[[], list[Name]]
     _last: EventKey | None = field(default=None, init=False)
-    """The latest order that was obeyed: an older one that comes late is not."""
+    """The latest operation that was carried out; older ones that arrive late are refused."""
 
     async def list(self) -> KeyReport:
-        """Ask all members what they hold."""
+        """Return the keys of all members."""
         return await self._order(LIST)
 
     async def install(self, key: bytes) -> KeyReport:
@@ -113,12 +112,12 @@ class ClusterKeys:
 
         Raises :class:`~rumor.errors.KeysIncomplete` if not all living members did; call it again.
         """
-        return _checked("install", await self._order(INSTALL, _sound(key)), "nobody uses it yet")
+        return _checked("install", await self._order(INSTALL, _sound(key)), "no member uses it yet")
 
     async def use(self, key: bytes) -> KeyReport:
         """Let all members encrypt with this key, if all hold it.
 
-        Raises :class:`~rumor.errors.KeysIncomplete` if they do not, or if some did not obey.
+        Raises :class:`~rumor.errors.KeysIncomplete` if they do not, or if it failed at some.
         """
         wanted = Keyring.fingerprint(_sound(key))
         held = _checked("use", await self.list(), "nothing was changed")
@@ -132,9 +131,9 @@ class ClusterKeys:
         return _checked("use", await self._order(USE, key), "all of them read both keys")
 
     async def remove(self, key: bytes) -> KeyReport:
-        """Let all members refuse what this key sealed, if nobody uses it any more.
+        """Remove a key from all members, unless a member encrypts with it.
 
-        Raises :class:`~rumor.errors.KeysIncomplete` if somebody does, or if some did not obey.
+        Raises :class:`~rumor.errors.KeysIncomplete` if one does, or if it failed at some.
         """
         return await self._remove(Keyring.fingerprint(_sound(key)))
 
@@ -142,7 +141,7 @@ class ClusterKeys:
         """Install a new key everywhere, use it everywhere, remove all others everywhere.
 
         Raises :class:`~rumor.errors.KeysIncomplete` as soon as a step is not finished everywhere;
-        the cluster goes on talking, and the call may be repeated.
+        the cluster keeps working, and the call may be repeated.
         """
         await self.install(key)
         report = await self.use(key)
@@ -151,7 +150,7 @@ class ClusterKeys:
         return report
 
     def obey(self, query: Query) -> bytes:
-        """Carry out an order that came by a query, and answer it."""
+        """Carry out the operation in a query, and return the answer."""
         error = ""
         try:
             self._obey(query)
@@ -192,10 +191,10 @@ class ClusterKeys:
                 held,
             )
         report = await self._order(REMOVE, bytes.fromhex(wanted))
-        return _checked("remove", report, "nobody uses it any more")
+        return _checked("remove", report, "no member uses it any more")
 
     async def _order(self, order: bytes, key: bytes = b"") -> KeyReport:
-        """Give an order to everybody, and again to those who do not answer."""
+        """Send an operation to all members, and again to those that do not answer."""
         held: dict[Name, Held] = {}
         for attempt in range(ATTEMPTS):
             silent = [name for name in self._living() if name not in held]
@@ -232,7 +231,7 @@ def parse_answer(payload: bytes) -> Held:
 def _checked(step: str, report: KeyReport, state: str) -> KeyReport:
     if not report.is_complete:
         raise KeysIncomplete(
-            f"{step}: {report}; {state}. Repeat the call when all are well", report
+            f"{step}: {report}; {state}. Repeat the call when all members answer", report
         )
     return report
 

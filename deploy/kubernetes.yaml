@@ -1,0 +1,85 @@
+# Three servers of the registry; see docs/discovery.md. They use neither TLS nor access control.
+apiVersion: v1
+kind: Service
+metadata:
+  name: catalog-servers
+spec:
+  clusterIP: None                  # headless: the name resolves to the addresses of all pods
+  publishNotReadyAddresses: true   # the pods must find each other before they can become ready
+  selector: {app: catalog-server}
+  ports:
+    - {name: agent, port: 8300, protocol: TCP}
+    - {name: gossip, port: 8300, protocol: UDP}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: catalog
+spec:
+  selector: {app: catalog-server}
+  ports:
+    - {name: http, port: 8500}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: catalog
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: catalog-server}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: catalog
+spec:
+  serviceName: catalog-servers
+  replicas: 3
+  podManagementPolicy: Parallel    # the first pod cannot become ready alone
+  minReadySeconds: 15              # a restarted server catches up before the next one stops
+  selector:
+    matchLabels: {app: catalog-server}
+  template:
+    metadata:
+      labels: {app: catalog-server}
+    spec:
+      enableServiceLinks: false
+      securityContext: {runAsNonRoot: true, fsGroup: 10001}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: catalog-server}
+      containers:
+        - name: catalog
+          image: catalog:local
+          args:
+            - agent
+            - --server
+            - --bootstrap-expect=3
+            - --cluster=$(NAMESPACE)
+            - --name=$(POD_NAME)
+            - --bind=$(POD_IP):8300
+            - --join=catalog-servers:8300
+            - --join-timeout=300
+            - --data-dir=/var/lib/catalog/data
+            - --http=$(POD_IP):8500
+          env:
+            - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: CATALOG_AGENT, value: "$(POD_IP):8300"}
+          readinessProbe:          # a linearizable read: it succeeds once this server reaches the leader
+            httpGet: {path: /v1/catalog/nodes, port: 8500}
+            periodSeconds: 5
+            timeoutSeconds: 3
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/catalog}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 1Gi}
