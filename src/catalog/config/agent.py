@@ -26,7 +26,7 @@ from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
 from catalog.values.autopilot import Rules
 from catalog.values.limits import WILDCARDS, check_meta, check_name, sealed
-from quorumkit.addresses import Address, format_address
+from quorumkit.addresses import Address, format_address, is_srv_name
 from rumor.keyring import KEY_BYTES
 
 __all__ = [
@@ -67,7 +67,7 @@ def _check_bind(_self: AgentConfig, attribute: Attribute[Any], value: str | None
 
 def _check_join(_self: AgentConfig, attribute: Attribute[Any], value: tuple[str, ...]) -> None:
     for seed in value:
-        if not addresses.is_srv_name(seed):
+        if not is_srv_name(seed):
             parse_address(seed, what=attribute.name)
 
 

@@ -59,6 +59,9 @@ def problem_of(report: HealthReport, tolerance: int | None) -> str:
     servers = report.servers
     unhealthy = ", ".join(one.name for one in servers if not one.healthy)
     joining = [one.name for one in servers if not one.voter]
+    if report.conflicting:
+        names = ", ".join(report.conflicting)
+        return f"conflict: servers of another Raft cluster are here ({names}); let them leave"
     if report.failure_tolerance < 0:
         return f"no majority of the voters is healthy; unhealthy: {unhealthy}"
     if not any(one.leader for one in servers):
@@ -80,7 +83,7 @@ def _show(report: HealthReport, options: argparse.Namespace) -> None:
         (
             one.name,
             one.standing,
-            _role(one),
+            "other cluster" if one.name in report.conflicting else _role(one),
             yes_or_no(one.healthy),
             f"{one.stable:.0f} s",
             "-" if one.contact is None else f"{one.contact:.3f} s",
