@@ -20,3 +20,10 @@ groups:
         expr: increase(quorum_snapshots_not_saved_total[15m]) > 0
         annotations:
           summary: "{{ $labels.server }} cannot save a snapshot: free some space, or its log grows"
+  - name: catalog
+    rules:
+      - alert: ChecksCritical
+        expr: catalog_checks{status="critical"} > 0
+        for: 5m
+        annotations:
+          summary: "{{ $labels.agent }} has critical health checks; its log has the reason"

@@ -23,7 +23,7 @@ from attrs import define
 ROOT = Path(__file__).resolve().parents[1]
 PAGE = (ROOT / "docs" / "runbooks.md").read_text()
 FAKE = Path(__file__).with_name("fake_systemctl.py")
-SECONDS_MAX = 60.0
+SECONDS_MAX = 150.0
 """For all commands of a runbook."""
 
 STORIES = {
@@ -38,14 +38,6 @@ STORIES = {
     "wrong data": ("Back up", "Restore a backup", "The others get new names"),
 }
 """Runbooks that are followed one after the other, by three servers that were well before."""
-REGISTRY = "If it is the registry (`catalog`)"
-REGISTRY_STORY = (
-    "Upgrade the registry",
-    "Back up the registry",
-    "Restore the registry",
-    "A disk of the registry is lost, or damaged",
-    "A majority of the registry is lost for good",
-)
 
 
 def commands() -> dict[str, str]:
@@ -147,16 +139,10 @@ def befall(night: Night, title: str) -> None:
             journal.write_bytes(data)
         case "Restore a backup":
             night.ask("1", "DELETE")
-        case "Restore the registry":
-            night.run("CATALOG_AGENT=10.0.0.2:8300 catalog kv delete color")
         case "A majority is lost for good":
             night.cut_power("kv@n1", "kv@n2", "kv@n3")
             for name in ("n1", "n2"):
                 shutil.rmtree(library / name)
-        case "A majority of the registry is lost for good":
-            night.cut_power("catalog@s1", "catalog@s2", "catalog@s3")
-            for name in ("s1", "s2"):
-                shutil.rmtree(night.home / "registry" / name)
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
@@ -176,26 +162,7 @@ def test_a_runbook_leads_where_it_says(night, story):
     assert ["green"] * len(hosts) == [night.ask(host) for host in hosts]
 
 
-def test_the_registry_is_helped_likewise(night):
-    """What was restored from the backup is there in the end, though two servers have lost all."""
-    settings = (ROOT / "deploy" / "catalog.toml").read_text()
-    for name in ("s1", "s2", "s3"):
-        own = settings.replace("s1", name).replace('bind = "10.0.0.1', f'bind = "10.0.0.{name[1]}')
-        quick = "[autopilot]\nstable_seconds = 0.2\ninterval = 0.2\n"
-        quick += "[gossip]\nprobe_interval = 0.3\nprobe_timeout = 0.15\nreconnect_interval = 0.5\n"
-        (night.home / "etc" / f"{name}.toml").write_text(night.place(f"{own}{quick}"))
-    first = commands()[REGISTRY]
-    start = "systemctl enable --now catalog@s1 catalog@s2 catalog@s3; well 10.0.0.3"
-    night.run(f"{first}\n{start}\ncatalog kv put color green")
-
-    for title in REGISTRY_STORY:
-        befall(night, title)
-        night.run(f"{first}\n{commands()[title]}")
-
-    assert "green" == night.run("CATALOG_AGENT=10.0.0.3:8300 catalog kv get color")
-
-
 def test_every_runbook_is_followed():
     """No command in the page is out of the tests' sight."""
     followed = {title for story in STORIES.values() for title in story}
-    assert {"", REGISTRY, *REGISTRY_STORY, *followed} == {*commands()}
+    assert {"", *followed} == {*commands()}

@@ -201,8 +201,8 @@ def _join(me: str, founded: list[KnownAgent]) -> Pending:
     servers = tuple(one.name for one in founded if one.alive)
     if not servers:
         return Pending(
-            f"{me} waits for {names}, who founded this cluster: none of them is alive; start them "
-            f"on their disks",
+            f"{me} waits for the servers of this cluster ({names}): none of them is alive; start "
+            f"them with their data",
             problem=True,
         )
     return Pending(f"{me} asks {', '.join(servers)} to admit it to their cluster", servers=servers)

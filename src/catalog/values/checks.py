@@ -72,6 +72,7 @@ class Definition:
     name: str = field(default="", kw_only=True, converter=clip, validator=check_text)
     """Shown to users. Empty: derived from the service's name."""
     notes: str = field(default="", kw_only=True, converter=clip, validator=check_text)
+    """A description for people."""
     status: Status = field(default=Status.CRITICAL, kw_only=True, validator=instance_of(Status))
     """The status until the first result; critical, so that a new service is not used too early."""
     deregister_critical_after: float | None = field(
@@ -87,6 +88,7 @@ class TtlCheck(Definition):
     KIND: ClassVar[str] = "ttl"
 
     ttl: float = field(converter=seconds, validator=check_interval)
+    """The longest time between two reports."""
 
 
 @frozen
@@ -130,11 +132,15 @@ class HttpCheck(Probe):
     KIND: ClassVar[str] = "http"
 
     url: str = field(validator=check_url)
+    """The URL to request, with `http://` or `https://`."""
     method: str = field(default="GET", kw_only=True, validator=check_name)
+    """The request's method."""
     headers: Mapping[str, str] = field(
         factory=dict, kw_only=True, converter=sealed, validator=check_meta, hash=False
     )
+    """The request's headers."""
     body: str = field(default="", kw_only=True, converter=clip, validator=check_text)
+    """The request's body."""
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True to accept any certificate."""
 
@@ -156,6 +162,7 @@ class UdpCheck(Probe):
     KIND: ClassVar[str] = "udp"
 
     address: str = field(validator=check_name)
+    """`host:port`, an IPv6 host in brackets."""
 
 
 @frozen
@@ -167,7 +174,9 @@ class GrpcCheck(Probe):
     address: str = field(validator=check_name)
     """`host:port`, or `host:port/service`."""
     tls: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """True to connect with TLS."""
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """True to accept any certificate."""
 
 
 def _check_arguments(_self: object, _attribute: Attribute[Any], value: tuple[object, ...]) -> None:

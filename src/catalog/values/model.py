@@ -125,6 +125,7 @@ class Service:
     """An instance of a service, as it is registered on a node."""
 
     name: str = field(validator=check_name)
+    """The name by which consumers look it up."""
     id: str = field(
         default=Factory(lambda self: self.name, takes_self=True), validator=check_service_id
     )
@@ -132,18 +133,23 @@ class Service:
     address: str = field(default="", validator=check_address)
     """Empty: the node's address."""
     port: int = field(default=0, validator=check_port)
+    """The port at which the instance listens; 0: none."""
     tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
+    """Labels by which consumers select instances."""
     meta: Mapping[str, str] = field(
         factory=dict, converter=sealed, validator=check_meta, hash=False
     )
+    """Metadata for consumers."""
     checks: tuple[Check, ...] = field(default=(), converter=_checks)
     weights: Weights = field(default=EVEN, validator=instance_of(Weights))
+    """The weights in DNS SRV records while the instance is passing, and while it has a warning."""
     tagged_addresses: Mapping[str, ServiceAddress] = field(
         factory=dict,
         converter=sealed,
         validator=deep_mapping(instance_of(str), instance_of(ServiceAddress)),
         hash=False,
     )
+    """Further addresses by name, each with `address` and `port`."""
     enable_tag_override: bool = field(default=False, validator=instance_of(bool))
     """True if others may change the tags in the catalog; the agent then keeps their change."""
     kind: str = field(default="", validator=check_optional_name)

@@ -47,6 +47,7 @@ class DnsSettings:
     """Settings of the DNS interface."""
 
     domain: str = field(default="consul", validator=_check_domain)
+    """The domain of all names, as in `web.service.consul`."""
     alt_domain: str = field(default="", validator=_check_domain)
     """A second domain with the same names; empty: none."""
     node_ttl: int = field(default=0, validator=_check_ttl)
@@ -64,3 +65,4 @@ class DnsSettings:
     recursors: tuple[str, ...] = field(default=(), converter=strings, validator=_check_recursors)
     """`host:port` of resolvers for names outside of the domain; none: such names are refused."""
     recursor_timeout: float = field(default=2.0, validator=_check_timeout)
+    """How long to wait for each of the `recursors`."""

@@ -1,0 +1,87 @@
+"""The pages for the registry's operators are true: their commands run on real processes.
+
+All `sh` blocks are run; see `test_runbooks` for the machines. A comment such as `# on s1` selects
+the configuration file that the command would find on that machine.
+"""
+
+from __future__ import annotations
+
+import re
+import runpy
+import shutil
+
+from tests.test_runbooks import ROOT, Night, night
+
+__all__ = ["night"]
+
+HOSTS = {"s1": 1, "s2": 2, "s3": 3, "s4": 4, "c1": 11}
+QUICK = """
+[autopilot]
+stable_seconds = 0.2
+interval = 0.2
+contact_seconds_max = 2
+[gossip]
+reconnect_interval = 0.5
+"""
+
+
+def runbooks(page: str) -> dict[str, list[str]]:
+    """Return the shell blocks of each section that has some."""
+    parts = re.split(r"(?m)^##+ (.*)$", (ROOT / "docs" / page).read_text())
+    found = (re.findall(r"(?ms)^```sh\n(.*?)^```", text) for text in parts[2::2])
+    return {title: blocks for title, blocks in zip(parts[1::2], found, strict=True) if blocks}
+
+
+def follow(night: Night, *blocks: str) -> str:
+    """Run blocks in the directory that all machines share as /etc/catalog."""
+    on = r"export CATALOG_CONFIG=/etc/catalog/\1.toml"
+    scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in blocks)
+    return "".join(night.run(f"cd /etc/catalog\n{script}") for script in scripts)
+
+
+def configure(night: Night, key_file: str) -> None:
+    """Write the files of all agents from those in `deploy/`."""
+    directory = night.home / "etc"
+    for name, host in HOSTS.items():
+        example = ROOT / "deploy" / ("catalog-client.toml" if name == "c1" else "catalog.toml")
+        text = example.read_text().replace("s1", name).replace("127.0.0.1", f"10.0.0.{host}")
+        text = text.replace('bind = "10.0.0.1:', f'bind = "10.0.0.{host}:')
+        text = text.replace("GOSSIP-KEY", (directory / key_file).read_text().strip())
+        (directory / f"{name}.toml").write_text(night.place(text + QUICK))
+
+
+def test_an_operator_follows_the_production_page(night):
+    """A key survives a restore, lost disks and a replaced server; the log explains a check."""
+    steps = runbooks("production.md")
+    follow(night, *steps.pop("Create certificates and a gossip key"))
+    configure(night, "gossip.key")
+    for title, blocks in steps.items():
+        if title == "Restore a backup":
+            follow(night, "# on s2\ncatalog kv delete color")
+        if title == "A majority of the servers is lost":
+            night.cut_power("catalog@s1", "catalog@s2")
+            shutil.rmtree(night.home / "registry" / "s1")
+        follow(night, *blocks)
+        if title == "Rotate the gossip key":
+            configure(night, "new-gossip.key")
+
+    assert "green" == follow(night, "# on c1\ncatalog kv get color")
+    peers = follow(night, "# on c1\ncatalog operator peers")
+    assert ["s2", "s3", "s4"] == re.findall(r"(?m)^(s\d) .* voter", peers)
+    log = (night.home / "run" / "catalog@c1.log").read_text()
+    assert re.match(r"\d{4}-\d\d-\d\d .* data directory: .* TLS on, gossip encryption on", log)
+    assert "web is critical: check 'service:web': GET http://" in log
+
+
+def test_the_page_shows_the_files_that_are_tested():
+    """Operators copy from either place."""
+    for path in (ROOT / "deploy").glob("catalog*.toml"):
+        assert path.read_text() in (ROOT / "docs" / "production.md").read_text()
+
+
+def test_the_reference_has_all_settings_with_their_defaults():
+    """After changing a setting, run `python docs/settings.py`."""
+    fresh = runpy.run_path(str(ROOT / "docs" / "settings.py"))["page"]()
+    row = re.compile(r"(?m)^\| `\w+` \|.*?\|.*?\|")
+    assert row.findall(fresh) == row.findall((ROOT / "docs" / "settings.md").read_text())
+    assert [] == re.findall(r"(?m)^.*\|  \|$", fresh), "these settings need a docstring"
