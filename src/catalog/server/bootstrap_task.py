@@ -85,7 +85,7 @@ class Bootstrap:
                 "%s: founders %s %s",
                 config.name,
                 ", ".join(founder.name for founder in founding.founders),
-                "are agreed" if founding.agreed else "are the set to found with",
+                "have agreed" if founding.agreed else "are chosen",
             )
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:

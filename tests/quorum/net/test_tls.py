@@ -218,7 +218,7 @@ async def test_tls_towards_plain_text_is_refused(nursery, office, caplog):
     """The server without TLS logs that the caller uses it."""
     text = await refusal(nursery, office.issue("ann"), None, caplog)
     assert "the caller uses TLS, this server does not" in text
-    assert "it may not use TLS, see its log" in text
+    assert "it closed the connection; if it is running, see its log" in text
 
 
 async def test_a_caller_without_a_certificate_is_refused(nursery, office, caplog):
