@@ -156,7 +156,7 @@ async def test_calls_of_one_turn_cross_together(callers):
 
 
 @by_asyncio
-async def test_who_is_cancelled_here_is_cancelled_there(callers):
+async def test_cancellation_propagates_to_the_trio_thread(callers):
     """Whatever cancels: a timeout as well."""
     waiting = Waiting()
     with pytest.raises(TimeoutError):
@@ -253,7 +253,7 @@ def test_a_task_hears_why_its_calls_end():
 
 
 @by_asyncio
-async def test_a_block_that_fails_as_its_task_goes_is_told(callers):
+async def test_a_failure_during_exit_is_raised(callers):
     """The cancellation that came too late hits nobody."""
     manager = Manager(fails_after=0)
     with pytest.raises(OSError, match="full"):
@@ -330,7 +330,7 @@ def test_a_thread_reads_to_the_end():
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
-def test_all_who_wait_are_told_when_trio_ends():
+def test_pending_calls_fail_when_trio_ends():
     """By whatever broke it. Who comes later gets a new thread."""
     outcomes = []
 

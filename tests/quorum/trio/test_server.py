@@ -160,7 +160,7 @@ async def test_a_follower_passes_proposals_on_if_it_may(autojump_clock, cluster)
     assert [b"x", b"y", b"z"] == await cluster.agree()
 
 
-async def test_what_was_passed_on_may_have_happened_when_its_server_stops(autojump_clock, cluster):
+async def test_a_forwarded_proposal_is_indeterminate_when_its_server_stops(autojump_clock, cluster):
     """The leader has it, and its answer is on the way."""
     cluster.config, cluster.network.delay = Config(forward=True), 0.01
     await cluster.start()
@@ -231,7 +231,7 @@ async def test_a_cancelled_proposal_leaves_no_trace_here(autojump_clock, cluster
     assert 0 == len(leader._pending)
 
 
-async def test_a_proposal_cancelled_at_once_disturbs_nobody(autojump_clock, cluster):
+async def test_a_proposal_cancelled_at_once_affects_no_other(autojump_clock, cluster):
     """Cancellation between the call and the next step of the core."""
     await cluster.start()
     leader = await cluster.leader()
@@ -384,7 +384,7 @@ async def test_a_read_under_a_lease_costs_no_message(autojump_clock, cluster):
         await leader.read_barrier(max_age=-1.0)
 
 
-async def test_a_read_of_bounded_age_needs_nobody(autojump_clock, cluster):
+async def test_a_read_of_bounded_age_needs_no_message(autojump_clock, cluster):
     """Where a reader was answered lately, the next one gets the same without a message."""
     await cluster.start()
     leader = await cluster.leader()
@@ -399,7 +399,7 @@ async def test_a_read_of_bounded_age_needs_nobody(autojump_clock, cluster):
         await follower.read_barrier(max_age=0.5)
 
 
-async def test_a_leader_of_the_past_answers_no_read(autojump_clock, cluster):
+async def test_a_deposed_leader_answers_no_read(autojump_clock, cluster):
     """It is refused, or waits; it does not show an old state."""
     await cluster.start()
     leader = await cluster.leader()
@@ -598,7 +598,7 @@ async def test_a_machine_that_breaks_stops_its_server(autojump_clock, machine):
     assert MachineFailed is type(await outcome_of(server.propose, b"x"))
 
 
-async def test_a_server_that_failed_leads_nobody_while_its_block_cleans_up(
+async def test_a_failed_server_stops_leading_while_its_block_cleans_up(
     autojump_clock, cluster, machine
 ):
     """However long that takes: the others have another leader soon."""

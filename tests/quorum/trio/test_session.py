@@ -196,9 +196,7 @@ async def test_lost_answers_lead_to_retries_that_change_nothing(autojump_clock, 
     ],
     ids=lambda error: type(error).__name__,
 )
-async def test_errors_that_a_retry_can_mend_are_not_the_callers_business(
-    autojump_clock, cluster, error
-):
+async def test_retryable_errors_do_not_reach_the_caller(autojump_clock, cluster, error):
     """Neither when the session is opened nor later."""
     await cluster.start()
     await cluster.leader()
@@ -209,7 +207,7 @@ async def test_errors_that_a_retry_can_mend_are_not_the_callers_business(
         assert [1, 1, 1] == cluster.numbers()
 
 
-async def test_other_errors_are_the_callers_business(autojump_clock, cluster):
+async def test_other_errors_reach_the_caller(autojump_clock, cluster):
     """They come out as they are; the number is given up, and the session goes on."""
     await cluster.start()
     async with open_at(cluster) as session:
@@ -470,7 +468,7 @@ async def test_a_cancelled_block_closes_its_session(autojump_clock, cluster):
     assert 0 == len(cluster.machines["ann"])
 
 
-async def test_leaving_takes_a_second_at_most_when_nobody_answers(autojump_clock, cluster):
+async def test_leaving_takes_a_second_at_most_without_servers(autojump_clock, cluster):
     """The session will expire; a cancelled block ends as quickly."""
     await cluster.start()
     for patience in (60.0, 0.1):
