@@ -50,7 +50,7 @@ def test_features_are_measured_against_the_core_without_them():
 
 
 def test_a_plot_is_drawn(tmp_path):
-    """Where people would rather look than read."""
+    """The benchmark writes a plot file on request."""
     path = tmp_path / "plot.svg"
     bars(path, {"1 caller": {"ours": 2.0, "theirs": 1.0}}, title="Rates", axis="ops/s")
 
@@ -58,7 +58,7 @@ def test_a_plot_is_drawn(tmp_path):
 
 
 def test_a_peer_is_a_name_or_a_command():
-    """So that a node program in any language can be measured beside us."""
+    """A node program in any language can be compared with ours."""
     assert Program.parse("pysyncobj-single").argv[-1] == "--single"
     assert Program.parse("mine=./node -store bolt") == Program("mine", ("./node", "-store", "bolt"))
     with pytest.raises(argparse.ArgumentTypeError, match="NAME=COMMAND"):

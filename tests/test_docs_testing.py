@@ -16,7 +16,7 @@ BLOCK = r"<!-- (test|fails): (\w+\.py) -->\n```python\n(.*?)```"
 
 @pytest.fixture(scope="module")
 def output(tmp_path_factory):
-    """What pytest says of all files of the page, those that pass and those that fail.
+    """Return pytest's output for all files of the page.
 
     Of the former one seed is enough here.
     """
@@ -49,7 +49,7 @@ def test_each_file_does_what_the_page_says(fate, name, code, output):
 
 
 def test_what_failures_say_is_as_printed(output):
-    """But for what the page leaves out (`...`), and where it breaks lines."""
+    """The comparison ignores elisions (`...`) and line breaks."""
     said = " ".join(line.removeprefix("E ") for line in output.splitlines())
     quoted = re.findall(r"```text\n(.*?)```", TEXT, re.DOTALL)
     assert len(quoted) == 2

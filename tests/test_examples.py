@@ -19,7 +19,7 @@ EXAMPLES = Path(__file__).resolve().parent.parent / "examples"
 
 
 def promised(path: Path) -> str | None:
-    """What an example's docstring says that it prints."""
+    """Return the output that an example's docstring promises."""
     text = ast.get_docstring(ast.parse(path.read_text())) or ""
     _, marker, lines = text.partition("\nPrints:\n")
     return textwrap.dedent(lines).strip() if marker else None
@@ -31,7 +31,7 @@ PROMISES = {path: lines for path in FILES if (lines := promised(path)) is not No
 
 @pytest.mark.parametrize("path", PROMISES, ids=lambda path: str(path.relative_to(EXAMPLES)))
 def test_an_example_prints_what_it_promises(path):
-    """And ends by itself, warnings being errors."""
+    """It also exits by itself, with warnings treated as errors."""
     target = path.parent if path.name == "__main__.py" else path
     line = [sys.executable, "-W", "error", str(target)]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)

@@ -33,7 +33,7 @@ async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
 
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
 def test_every_event_is_documented_with_its_fields(package):
-    """The table names just what the calls of `tell` give."""
+    """The table lists exactly the fields that the logging calls pass."""
     told = {}
     for path in sorted((ROOT / "src" / package).rglob("*.py")):
         source = path.read_text()

@@ -53,14 +53,14 @@ def commands() -> dict[str, str]:
 
 @define
 class Night:
-    """Three machines, and whoever is on call."""
+    """Three simulated machines, and a shell for the operator."""
 
     home: Path
     places: dict[str, str]
-    """What takes the place of what in commands, settings and units."""
+    """Text substitutions for commands, settings and units."""
 
     def place(self, text: str) -> str:
-        """Let a text speak of this night's hosts and paths."""
+        """Substitute this test's hosts and paths in a text."""
         for before, after in self.places.items():
             text = text.replace(before, after)
         return text
@@ -128,7 +128,7 @@ def night(tmp_path: Path) -> Iterator[Night]:
 
 
 def befall(night: Night, title: str) -> None:
-    """Let happen what a runbook is for."""
+    """Cause the incident that a runbook handles."""
     library = night.home / "lib"
     match title:
         case "A disk is lost, or damaged":

@@ -1,4 +1,4 @@
-"""What a reviewer should not have to say: lint, types, import contracts, sizes, mirrors."""
+"""Automated style checks: lint, types, import contracts, sizes, and a test file per core module."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ def name_of(path: Path) -> str:
     ],
     ids=["ruff", "format", "mypy", "import-linter"],
 )
-def test_tools_have_nothing_to_say(command):
-    """As configured in pyproject.toml, and nowhere else."""
+def test_linters_report_no_problems(command):
+    """The tools use only the configuration in pyproject.toml."""
     module, *arguments = command
     if module == "importlinter.cli":
         line = [str(Path(sys.executable).parent / "lint-imports")]
@@ -62,8 +62,8 @@ def test_tools_have_nothing_to_say(command):
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=name_of)
-def test_files_and_functions_fit_the_mind(path):
-    """One file, one reason to exist; a function fits a screen; no debts left in comments."""
+def test_files_and_functions_are_short(path):
+    """Files and functions stay within their line limits, and comments have no open tasks."""
     text = path.read_text()
     assert text.count("\n") <= FILE_LINES_MAX
     assert not re.search(r"\b(TODO|FIXME|XXX)\b|NotImplementedError", text)
@@ -109,7 +109,7 @@ def test_every_test_says_what_fact_it_shows(path):
 
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
 def test_each_file_of_a_core_has_its_test_file(package):
-    """Who changes core/log.py finds tests/…/test_log.py."""
+    """For example, core/log.py has tests/…/test_log.py."""
     exempt = {
         "__init__",
         "state",

@@ -86,7 +86,7 @@ async def test_a_block_registers_for_as_long_as_it_lasts():
 
 
 async def test_keys_are_compared_and_set():
-    """A key changes only for who has its newest index; deletion likewise."""
+    """A write or deletion with `cas` needs the key's current index."""
     async with open_catalog(DEV) as agent:
         index = await agent.put("app/a", b"1", cas=0, flags=7)
         with pytest.raises(Refused, match="0 was expected"):
@@ -178,7 +178,7 @@ async def test_errors_in_the_block_come_out_as_they_are():
 
 
 async def test_info_speaks_of_roles_and_indexes():
-    """What `catalog info` shows."""
+    """These are the fields that `catalog info` shows."""
     async with open_catalog(DEV) as agent:
         await agent.put("a", b"1")
         with trio.fail_after(20):
@@ -258,8 +258,8 @@ async def test_two_agents_do_not_share_a_directory(tmp_path: Path):
                 pass
 
 
-async def test_nobody_at_the_address_to_join_is_an_error():
-    """A fresh agent that was told whom to join does not start alone."""
+async def test_an_unreachable_join_address_is_an_error():
+    """A new agent with join addresses does not start alone."""
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         where = f"127.0.0.1:{unused.getsockname()[1]}"

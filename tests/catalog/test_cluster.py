@@ -31,7 +31,7 @@ async def leader_of(servers):
 
 
 async def test_all_servers_and_clients_show_the_same_catalog(agents, eventually):
-    """Whoever is asked to write passes it on; whoever is asked to read has everything."""
+    """Every agent forwards writes, and returns complete reads."""
     servers = await agents.start_three()
     client = await agents.start("c1", join=[servers["s2"].address])
     for name, agent in {**servers, "c1": client}.items():
@@ -120,7 +120,7 @@ async def test_the_services_of_a_dead_client_leave_the_healthy_ones(agents, even
         assert 2 == len(web.view.instances)
 
 
-async def test_who_leaves_takes_its_services_along(agents, eventually):
+async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
     """The node is gone from the catalog, and was never called failed; a leader hands over."""
     servers = await agents.start_three()
     leaver = await leader_of(servers)
@@ -204,7 +204,7 @@ async def test_other_clusters_are_refused(agents):
 
 
 async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually):
-    """Questions and subscriptions find another agent; what concerns the dead one fails."""
+    """Requests and subscriptions move to another agent; agent-local requests fail."""
     servers = await agents.start_three()
     lost = next(name for name in servers if name != "s1")
     async with connect(servers[lost].address, hold=3) as client, client.subscribe("web") as web:

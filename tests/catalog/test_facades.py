@@ -69,7 +69,7 @@ def no_thread_stays() -> bool:
 
 
 def test_methods_return_when_they_are_done(registry):
-    """And raise what they raise elsewhere."""
+    """They raise the same errors as in trio."""
     index = registry.put("a", b"1", cas=0)
     assert (b"1", index) == (registry.get("a").value, registry.get("a").modify_index)
     assert ("a",) == registry.keys()
@@ -79,7 +79,7 @@ def test_methods_return_when_they_are_done(registry):
 
 
 def test_a_service_is_registered_for_a_block(registry):
-    """Whatever ends it."""
+    """It is deregistered however the block ends."""
     with registry.registered(Service("web", checks=[TtlCheck(30)])):
         registry.heartbeat("web")
         assert 1 == len(registry.lookup("web", healthy=False).instances)
@@ -107,7 +107,7 @@ def test_a_subscription_is_iterated(registry):
 
 
 def test_a_lock_is_held_by_one_thread_at_a_time(registry):
-    """Its tokens grow; who cannot have it in time is told."""
+    """Fencing tokens grow, and a thread that waits too long gets a timeout."""
     inside, tokens = 0, []
 
     def work() -> None:
@@ -135,8 +135,8 @@ def test_a_lock_is_held_by_one_thread_at_a_time(registry):
     assert () == registry.sessions()
 
 
-def test_a_lost_lock_is_told(registry):
-    """By `lost`, by `check`, and at the end of the block."""
+def test_a_lost_lock_is_reported(registry):
+    """`lost`, `check` and the end of the block all report it."""
     with pytest.raises(SessionLost, match="taken away"):  # noqa: PT012, SIM117
         with registry.semaphore("s", 1) as held:
             held.check()
@@ -159,7 +159,7 @@ def test_a_session_may_hold_several_keys(registry):
 
 
 def test_the_end_of_a_connection_lets_go(address):
-    """Of what other threads have, and of those threads."""
+    """The locks of other threads are released, and those threads are woken."""
     outcomes, holds = [], threading.Event()
 
     def work(registry: blocking.Catalog) -> None:
@@ -186,8 +186,8 @@ def test_the_end_of_a_connection_lets_go(address):
         assert 2 == held.token.lock_index  # it was released, and at once
 
 
-def test_who_cannot_be_reached_is_told_at_once(unused_address):
-    """And no thread stays."""
+def test_an_unreachable_agent_raises_at_once(unused_address):
+    """No thread is left running."""
     with pytest.raises(NoServers), blocking.connect(unused_address):
         pytest.fail("nobody is there")
 
@@ -195,7 +195,7 @@ def test_who_cannot_be_reached_is_told_at_once(unused_address):
 
 
 def test_asyncio_has_the_catalog(address):
-    """What it waits for, and what lasts for a block."""
+    """Both plain calls and context managers work."""
 
     async def main():
         async with asyncio.timeout(PATIENCE), aio.connect(address) as registry:
@@ -217,7 +217,7 @@ def test_asyncio_has_the_catalog(address):
 
 
 def test_asyncio_is_cancelled_when_it_loses_a_lock(address):
-    """As trio is, and told why."""
+    """As in trio, the block is cancelled and raises the reason."""
 
     async def main():
         async with aio.connect(address) as registry, registry.lock("lost") as held:

@@ -1,4 +1,4 @@
-"""What Prometheus is told of an agent."""
+"""Tests of an agent's Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def test_a_server_tells_of_itself_of_gossip_and_of_consensus(agents):
 
 
 async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
-    """And nothing else needs it."""
+    """No other feature needs the extra."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     load = builtins.__import__
 

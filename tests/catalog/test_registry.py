@@ -91,8 +91,8 @@ async def test_a_question_waits_for_its_own_news_only(agent):
     assert (b"2", written, True) == (reply.value.value, reply.index, reply.known_leader)
 
 
-async def test_a_question_that_waits_in_vain_is_answered_with_what_there_is(agent):
-    """After the time that it gave; the index is the one it had."""
+async def test_a_blocking_query_times_out_with_the_current_state(agent):
+    """It returns after its wait, with an unchanged index."""
     index = await agent.put("a", b"1")
     begun = trio.current_time()
     reply = await agent.ask(Items("a", after=index, wait=0.1))
@@ -174,7 +174,7 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
 
 
 async def test_what_is_registered_from_outside_stays(agent):
-    """A node without an agent, with a service and a check that somebody else runs."""
+    """An external node keeps its service and its externally run check."""
     operations: list[Operation] = [
         RegisterNode(Node("router", "10.9.9.9")),
         RegisterService("router", Service("dns", port=53)),
@@ -218,7 +218,7 @@ async def until_healthy(agent: Agent, count: int) -> None:
 
 
 async def test_a_session_ends_with_a_check_of_its_service(agent):
-    """And its keys are free, after the delay."""
+    """Its keys are free after the lock-delay."""
     await agent.register(Service("web", checks=[TtlCheck(60, status=Status.PASSING)]))
     session = await agent.create_session(agent.name, checks=["service:web"], lock_delay=0)
     await agent.acquire("k", session)

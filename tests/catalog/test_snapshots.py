@@ -54,8 +54,8 @@ def test_a_compressed_file_is_read_as_well():
         (pack(sha256="00"), "damaged"),
     ],
 )
-def test_what_is_no_snapshot_is_refused(data, says):
-    """Before anything is sent."""
+def test_an_invalid_snapshot_is_refused(data, says):
+    """The error comes before anything is sent."""
     with pytest.raises(ProtocolError, match=says):
         unpack(data)
 

@@ -32,7 +32,7 @@ PATIENCE = 10.0
 
 
 class Stopped(Exception):
-    """What callers get when there is no trio any more."""
+    """The error for callers after the trio thread has ended."""
 
 
 def first(callers, _):
@@ -119,7 +119,7 @@ async def trouble():
 
 
 def test_a_thread_gets_results_and_errors():
-    """As if it were a task."""
+    """A thread gets them just as a trio task would."""
     with threads() as callers:
         assert 7 == callers.run(lambda: number(7))
         assert "trio" == callers.wait(immediate(lambda: threading.current_thread().name))
@@ -129,7 +129,7 @@ def test_a_thread_gets_results_and_errors():
 
 @by_asyncio
 async def test_a_task_gets_results_and_errors(callers):
-    """Its own, of many that are under way together."""
+    """Each of many concurrent tasks gets its own result."""
     runs = [callers.run(partial(number, value)) for value in range(300)]
     assert list(range(300)) == await asyncio.gather(*runs)
     with pytest.raises(ValueError, match="no"):
@@ -157,7 +157,7 @@ async def test_calls_of_one_turn_cross_together(callers):
 
 @by_asyncio
 async def test_cancellation_propagates_to_the_trio_thread(callers):
-    """Whatever cancels: a timeout as well."""
+    """Timeouts count as cancellations too."""
     waiting = Waiting()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.02):
@@ -166,7 +166,7 @@ async def test_cancellation_propagates_to_the_trio_thread(callers):
 
 
 def test_a_thread_gives_up_in_time():
-    """And its task over there is cancelled; the nearest limit counts."""
+    """Its trio task is cancelled, and the earliest deadline applies."""
     with threads() as callers:
         waiting = Waiting()
         with fail_after(PATIENCE), fail_after(0.02), fail_after(PATIENCE):
@@ -190,7 +190,7 @@ def test_a_block_is_left_by_the_task_that_entered_it():
 
 
 def test_a_thread_hears_at_the_end_of_a_block_that_it_failed():
-    """Nobody can cancel it before."""
+    """A thread cannot be cancelled earlier."""
     manager = Manager(fails_after=0)
     with pytest.raises(OSError, match="full"), threads() as callers, callers.enter(manager.open()):
         manager.wait_left()
@@ -198,7 +198,7 @@ def test_a_thread_hears_at_the_end_of_a_block_that_it_failed():
 
 @by_asyncio
 async def test_a_block_that_fails_cancels_its_task(callers):
-    """As in trio; whoever waits outside is not cancelled, and a cancellation from there stays."""
+    """As in trio, tasks outside the block are unaffected, and outer cancellations persist."""
     with pytest.raises(OSError, match="full"):
         async with callers.enter(Manager(fails_after=0.01).open()):
             await asyncio.sleep(PATIENCE)
@@ -212,7 +212,7 @@ async def test_a_block_that_fails_cancels_its_task(callers):
 
 
 def test_a_thread_hears_why_its_calls_end():
-    """What is under way, and what comes later; it is what leaves the block, also a nested one."""
+    """Pending and later calls get the cause, which also propagates out of nested blocks."""
     told = []
 
     def work():
@@ -232,7 +232,7 @@ def test_a_thread_hears_why_its_calls_end():
 
 
 def test_a_task_hears_why_its_calls_end():
-    """What is under way; it is what leaves the block, also a nested one."""
+    """Pending calls get the cause, which also propagates out of nested blocks."""
     calls, manager = [], Manager()
 
     async def work():
@@ -254,7 +254,7 @@ def test_a_task_hears_why_its_calls_end():
 
 @by_asyncio
 async def test_a_failure_during_exit_is_raised(callers):
-    """The cancellation that came too late hits nobody."""
+    """The late cancellation does not affect the task."""
     manager = Manager(fails_after=0)
     with pytest.raises(OSError, match="full"):
         async with callers.enter(manager.open()):
@@ -295,7 +295,7 @@ async def test_a_task_that_is_cancelled_while_it_enters_leaves_nothing(callers):
 
 
 class Numbers:
-    """0 to 2; each is taken after a while, also when nobody waits for it any more."""
+    """Yields 0 to 2 slowly, and consumes each number even if the caller has given up."""
 
     def __init__(self):
         self.left = [0, 1, 2]
@@ -313,7 +313,7 @@ class Numbers:
 
 @by_asyncio
 async def test_a_task_that_gives_up_reading_misses_nothing(callers):
-    """What was on its way is given to the next who asks."""
+    """The item in transit goes to the next call."""
     reader, read = AsyncioIterator(callers, Numbers()), []
     while len(read) < 3:
         with suppress(TimeoutError):
@@ -331,7 +331,7 @@ def test_a_thread_reads_to_the_end():
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
 def test_pending_calls_fail_when_trio_ends():
-    """By whatever broke it. Who comes later gets a new thread."""
+    """They get the error that ended it. Later callers get a new thread."""
     outcomes = []
 
     def work(callers, function):
@@ -359,13 +359,13 @@ def test_pending_calls_fail_when_trio_ends():
 
 
 def test_trio_does_not_wait_for_itself():
-    """A state machine that calls its own server, for instance, is told."""
+    """A call from the trio thread itself raises instead of deadlocking."""
     with threads() as callers, pytest.raises(RuntimeError, match="wait for itself"):
         callers.wait(immediate(lambda: callers.run(lambda: number(1))))
 
 
 def test_a_thread_that_cannot_begin_says_why(monkeypatch):
-    """And is tried again by the next."""
+    """The next caller tries to start it again."""
 
     def run(_):
         raise OSError("too many open files")
@@ -390,7 +390,7 @@ def test_the_thread_ends_with_the_last_block():
 
 
 async def test_a_function_that_blocks_takes_no_thread_from_others(nursery):
-    """Names are resolved and snapshots saved in them: it may wait for just that."""
+    """The function may wait for DNS lookups or snapshots, which need trio's worker threads."""
     over = threading.Event()
     nursery.start_soon(as_trio_function(over.wait), PATIENCE)
     await wait_all_tasks_blocked()

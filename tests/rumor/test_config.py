@@ -54,7 +54,7 @@ def test_a_feature_can_be_switched_off_with_zero(name: str) -> None:
 
 
 def test_the_largest_update_fits_beside_the_largest_message() -> None:
-    """Full metadata and the longest names are still delivered by gossip, beside any, and sealed."""
+    """Full metadata and the longest names fit with any message, also when encrypted."""
     name, address = "n" * NAME_BYTES_MAX, ("1111:" * 7 + "1111", 65_535)
     update = encode(Alive(name, address, NATURAL_MAX, b"m" * META_BYTES_MAX, 2**32 - 1))
     request = encode(PingRequest(NATURAL_MAX, name, name, address))

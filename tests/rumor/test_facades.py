@@ -1,4 +1,4 @@
-"""Tests of rumor.aio and rumor.blocking: agents for who does not use trio."""
+"""Tests of rumor.aio and rumor.blocking: agents for programs that do not use trio."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ PATIENCE = 10.0
 
 
 def test_threads_have_agents():
-    """Who is there, what happens, what others ask."""
+    """Members, events and queries work as in trio."""
     network = MemoryNetwork()
     with (
         blocking.fail_after(PATIENCE),
@@ -43,7 +43,7 @@ def test_threads_have_agents():
 
 
 def test_asyncio_has_agents():
-    """Who is there, what happens, what others ask."""
+    """Members, events and queries work as in trio."""
 
     async def main():
         port = MemoryNetwork().open_port

@@ -33,7 +33,7 @@ DATA = MAGIC + pack(
 def test_a_file_is_described_with_what_is_wrong(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], data: bytes, status: int, words: list[str]
 ) -> None:
-    """And is not changed."""
+    """The file is not changed."""
     path = tmp_path / "ada"
     path.write_bytes(data)
 

@@ -15,7 +15,7 @@ NONCE = bytes(12)
 
 @pytest.mark.parametrize("size", [16, 24, 32])
 def test_keys_of_three_sizes_seal(size: int) -> None:
-    """And what is sealed is longer by the tag."""
+    """The ciphertext is longer by the authentication tag."""
     ring = Keyring(b"k" * size)
     sealed = ring.encrypt(NONCE, b"data", b"label")
 
@@ -66,7 +66,7 @@ def test_what_makes_no_sense_changes_nothing() -> None:
 
 
 def test_another_label_and_too_few_bytes_are_not_authentic() -> None:
-    """What was sealed for one purpose does not pass for another."""
+    """Data that was encrypted for one purpose is rejected for another."""
     ring = Keyring(OLD)
     sealed = ring.encrypt(NONCE, b"x", b"one")
     for nonce, data, label in [

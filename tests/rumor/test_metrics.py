@@ -1,4 +1,4 @@
-"""rumor.metrics: what Prometheus is told of the agents of a process."""
+"""Tests of rumor.metrics: the Prometheus metrics of a process's agents."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ async def test_agents_expose_what_they_know_and_have_done() -> None:
 
 
 def test_agents_of_threads_and_asyncio_are_exposed_as_well() -> None:
-    """By whoever has only the agent that these made."""
+    """The wrappers of `rumor.aio` and `rumor.blocking` can be exported directly."""
     registry = CollectorRegistry()
     with blocking.open_agent("ada") as ada, exported(ada, registry):
         alive = {"agent": "ada", "health": "alive"}

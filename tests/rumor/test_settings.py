@@ -51,7 +51,7 @@ def test_a_file_and_the_environment_give_what_an_agent_takes(
 
 
 async def test_an_agent_opens_with_its_parts() -> None:
-    """As the module's text has it."""
+    """This is the example from the module's docstring."""
     settings = Settings(name="a1", meta={"role": "shop"})
     async with open_agent(settings.name, **settings.parts()) as agent:
         assert {"role": "shop"} == agent.members["a1"].meta

@@ -51,7 +51,7 @@ records = st.one_of(
 
 
 def told(snapshot: Snapshot) -> tuple[object, ...]:
-    """What a snapshot says, but for how it says it."""
+    """Return the content of a snapshot, independent of its encoding."""
     return (
         *(snapshot.cluster, snapshot.name, snapshot.members),
         *(snapshot.incarnation, snapshot.clock, snapshot.has_left),
@@ -59,7 +59,7 @@ def told(snapshot: Snapshot) -> tuple[object, ...]:
 
 
 def after(history: list[Record]) -> tuple[object, ...]:
-    """What is to be read after these records."""
+    """Return the expected content after these records."""
     snapshot = Snapshot()
     for record in history:
         snapshot.apply(record)
@@ -105,7 +105,7 @@ def test_every_changed_bit_leaves_what_came_before_it() -> None:
 @settings(max_examples=100)
 @given(st.lists(records, max_size=30))
 def test_the_compact_form_says_the_same(history: list[Record]) -> None:
-    """And is compact: a record for each member, and three more at the most."""
+    """It has one record per member, and at most three more."""
     snapshot = read(MAGIC + pack([HISTORY[0], *history]))
     compact = snapshot.compact()
 
@@ -142,7 +142,7 @@ def test_records_are_checked(record: Record) -> None:
 
 
 def test_the_largest_record_is_within_the_limit() -> None:
-    """And a length beyond it is damage at once, whatever the file holds."""
+    """A larger length counts as damage, whatever follows."""
     largest = (OWNER, "c" * 64, "n" * NAME_BYTES_MAX)
     numbers = (NUMBERS, NATURAL_MAX, NATURAL_MAX)
     assert max(len(cbor2.dumps(list(r))) for r in (largest, numbers)) < RECORD_BYTES_MAX

@@ -153,7 +153,7 @@ def dead_never_return(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(updates, "supersedes", sabotaged)
 
 
-@broken(named("test_leave.py::test_the_dead_are_dismissed_for_everybody"))
+@broken(named("test_leave.py::test_force_leave_of_a_dead_member_spreads_to_all"))
 def death_over_leave(patch: pytest.MonkeyPatch) -> None:
     """A death overrides a leave message: a member that left stays in the list as failed."""
     order = (Health.ALIVE, Health.SUSPECT, Health.LEFT, Health.DEAD)
@@ -399,9 +399,7 @@ def equal_events_merged(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(user_events, "remember", sabotaged)
 
 
-@broken(
-    named("test_lazy_push.py::test_whoever_has_missed_something_asks_the_sender_once_at_a_time")
-)
+@broken(named("test_lazy_push.py::test_missed_events_are_requested_one_call_at_a_time"))
 def missed_event_not_requested(patch: pytest.MonkeyPatch) -> None:
     """A member that learns of a missed event waits for the next comparison of lists."""
     patch.setattr(lazy_push, "request_events", nothing)

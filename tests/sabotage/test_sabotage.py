@@ -15,7 +15,7 @@ from tests.sabotage.table import CHAPTERS, ROWS
 
 @pytest.mark.parametrize("row", ROWS.values(), ids=list(ROWS))
 def test_a_broken_rule_is_noticed(row):
-    """By everybody who is said to notice it."""
+    """Every watcher of the row detects it."""
     for verdict in row.verdicts():
         assert verdict.caught, f"{row.pitfall} Not noticed: {verdict.by}"
 
@@ -60,7 +60,7 @@ def test_the_command_prints_a_list_of_what_was_caught(capsys):
     assert "joint_skipped" == second["name"]
 
 
-def test_the_command_fails_when_nobody_notices(capsys, monkeypatch):
+def test_the_command_fails_when_a_row_is_not_caught(capsys, monkeypatch):
     """A gap in the simulator is a failure of the run."""
 
     def nothing(patch):
@@ -75,7 +75,7 @@ def test_the_command_fails_when_nobody_notices(capsys, monkeypatch):
 
 
 def test_a_row_that_is_not_there_is_refused(capsys):
-    """With the way to the names."""
+    """The error says how to list the names."""
     with pytest.raises(SystemExit):
         main(["no_such_row"])
 

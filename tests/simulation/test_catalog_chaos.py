@@ -1,4 +1,4 @@
-"""The whole registry under troubles: no promise is broken, and a seed is one run."""
+"""The whole registry under faults: the invariants hold, and runs are deterministic."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ MUST_HAPPEN = (
 )
 
 
-def test_no_promise_is_broken_and_everything_happens():
-    """A few seeds, in which nothing that is promised goes unused."""
+def test_invariants_hold_and_all_features_are_exercised():
+    """The seeds exercise every checked property."""
     counts: Counter[str] = Counter()
     for seed in (0, 4):
         report = run(seed, seconds=30.0)
@@ -35,14 +35,14 @@ def test_no_promise_is_broken_and_everything_happens():
 
 
 def test_a_seed_is_one_run():
-    """Run again it does the same, entry by entry and step by step."""
+    """A repeated seed gives the same entries and steps."""
     one, two = run(7, seconds=10.0), run(7, seconds=10.0)
 
     assert (one.digest, one.counts) == (two.digest, two.counts)
 
 
 def test_the_command_counts_what_happened(capsys):
-    """As one JSON object; the exit code is 0 where no promise was broken."""
+    """The output is one JSON object, and the exit code is 0 without violations."""
     assert 0 == main(["--seeds", "1", "--first", "3", "--length", "5", "--json"])
 
     told = json.loads(capsys.readouterr().out)

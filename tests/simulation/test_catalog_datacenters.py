@@ -1,4 +1,4 @@
-"""Several data centres under troubles, each as good as alone, and all of them together."""
+"""Several data centres under faults, checked individually and together."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ MUST_HAPPEN = (
 
 
 @pytest.mark.parametrize(("datacenters", "seed"), [(2, 1), (3, 0)])
-def test_no_promise_is_broken_and_everything_happens(datacenters: int, seed: int) -> None:
-    """A seed each, in which nothing that is promised goes unused."""
+def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: int) -> None:
+    """The seeds exercise every checked property."""
     report = run(seed, datacenters=datacenters, seconds=15.0)
 
     assert [] == report.violations
@@ -32,7 +32,7 @@ def test_no_promise_is_broken_and_everything_happens(datacenters: int, seed: int
 
 
 def test_client_agents_say_nothing_to_other_data_centres() -> None:
-    """What a server sends there at rest is the same with and without them."""
+    """An idle server's WAN traffic is the same with and without client agents."""
     alone, crowded = (measure(2, 1, clients, seconds=600.0) for clients in (0, 4))
 
     assert alone.packets == pytest.approx(crowded.packets, rel=0.1)
@@ -40,7 +40,7 @@ def test_client_agents_say_nothing_to_other_data_centres() -> None:
 
 
 def test_a_living_server_that_is_called_failed_is_noticed() -> None:
-    """Unless it is out of reach; and then its death may be told once."""
+    """Only an unreachable server may be reported as failed, and only once."""
     federation = Federation.of(Random(0), 2)
     world, borders = federation.world, federation.borders
     observer, target = world.sites["s1.dc1"], world.sites["s1.dc2"]

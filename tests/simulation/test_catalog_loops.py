@@ -1,4 +1,4 @@
-"""Three server processes killed and paused under load: what clients saw has an explanation."""
+"""Three server processes are killed and paused under load, and the history is linearizable."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from quorum.testing.simulation.linearizability import Operation, unexplained
 NAMES = ("s1", "s2", "s3")
 CLIENTS = 4
 SECONDS = 8.0
-"""Of troubles."""
+"""The duration of the faults."""
 KEY_LIFE = 40
 """Appends to a list before the next one takes its place, so that histories stay short."""
 PATIENCE = 60.0
@@ -65,7 +65,7 @@ class Load:
             await self.append(catalog, key, entry)
 
     async def append(self, catalog: Catalog, key: str, entry: KeyValue | None) -> None:
-        """Append a number that nobody else appends."""
+        """Append a unique number."""
         self.number += 1
         number, begun = self.number, trio.current_time()
         values = (*values_of(entry), number)

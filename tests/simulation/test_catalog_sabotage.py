@@ -1,4 +1,4 @@
-"""The simulator of the registry bites: break one rule, and some seed must notice.
+"""The registry's simulator must detect each deliberately broken rule.
 
 `python -m tests.sabotage.registry` runs the whole table. Here are the rows that one or two seeds
 show, one at least for each kind of promise.
@@ -25,11 +25,11 @@ QUICK = (
 
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_notices(name: str) -> None:
-    """A broken rule shows as a promise broken that stands on it."""
+    """A broken rule violates an invariant that depends on it."""
     assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
 
 
 def test_enough_rules_are_broken() -> None:
-    """At least 25, each with the mistake in words."""
+    """The table has at least 25 rows, each with a description."""
     assert len(ROWS) >= 25
     assert all(row.pitfall for row in ROWS.values())

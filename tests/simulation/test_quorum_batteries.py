@@ -1,4 +1,4 @@
-"""Each battery under the simulator's faults, and what its users rely on, told without its code."""
+"""Each replicated data structure keeps its guarantees under simulated faults."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Done:
 
 @define
 class History:
-    """What was applied first at each index; the simulator checks that it was so everywhere."""
+    """The commands applied at each index; the simulator checks that all replicas agree."""
 
     make: Callable[[], Any]
     done: dict[int, Done]
@@ -60,7 +60,7 @@ class History:
 
 
 def histories(make: Callable[[], Any], draw: Callable[[History, Random], bytes], seeds=3):
-    """What happened in each of some seeds, in the order of the log."""
+    """Return the applied commands of several seeds, in log order."""
     for seed in range(seeds):
         history = History(make, {})
         report = run(seed, machine=history.machine, command=partial(draw, history))
@@ -69,7 +69,7 @@ def histories(make: Callable[[], Any], draw: Callable[[History, Random], bytes],
 
 
 def test_a_lock_has_one_holder_at_a_time_and_tokens_rise():
-    """Whoever has it has released it, or let its lease run out, before another gets it."""
+    """A lock changes hands only after a release or an expired lease."""
 
     def draw(history, random):
         (token, _) = history.newest("acquire") or (0, 0)
@@ -107,7 +107,7 @@ def test_a_lock_has_one_holder_at_a_time_and_tokens_rise():
 
 
 async def work_alone(client: Client[Any], name: str | None = None) -> None:
-    """Be in the block for a while, and see that nobody else is."""
+    """Hold the lock for a while, and check that no other client does."""
     notes = client.notes
     with suppress(LeaseLost):
         async with hold(client.replica, name=name, lease=0.3) as token:
@@ -121,13 +121,13 @@ async def work_alone(client: Client[Any], name: str | None = None) -> None:
 
 
 def test_no_two_clients_hold_a_lock():
-    """Whatever becomes of the servers, and of the leases."""
+    """Mutual exclusion holds despite server faults and expired leases."""
     simulate(Lock, workload=work_alone, seeds=range(6), seconds=8.0)
     simulate(Locks, workload=partial(work_alone, name="pump"), seeds=range(3), seconds=8.0)
 
 
 def test_a_queue_gives_each_item_once_and_in_order():
-    """Whatever crashes meanwhile."""
+    """Crashes neither duplicate nor reorder items."""
 
     def draw(history, random):
         if random.random() < 0.5:
@@ -178,7 +178,7 @@ def test_a_dict_is_a_dict():
 
 
 def test_a_set_knows_what_is_new():
-    """And what was there."""
+    """`add` and `discard` report whether the item was present."""
 
     def draw(history, random):
         return encode(random.choice((Set.add, Set.discard)), random.randrange(4))
@@ -204,8 +204,8 @@ def test_a_counter_returns_the_sum():
             assert total == done.result
 
 
-def test_a_value_is_replaced_by_whoever_saw_the_newest():
-    """Of two who saw the same version one succeeds."""
+def test_a_value_is_replaced_only_at_its_current_version():
+    """Only one of two clients that saw the same version succeeds."""
 
     def draw(history, random):
         seen = sum(done.result for done in history.done.values())

@@ -93,7 +93,7 @@ def test_the_command_reports_a_search(capsys):
 
 
 def test_the_command_fails_and_tells_the_history(capsys, monkeypatch):
-    """Whoever runs it in CI sees red, and how to get there."""
+    """The exit status fails CI, and the output shows the history of the violation."""
     monkeypatch.setattr(election, "won", lambda members, votes: sum(votes.values()) >= 1)
 
     status = main(["--exhaustive", "--nodes", "2"])

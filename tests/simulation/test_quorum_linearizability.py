@@ -22,7 +22,7 @@ def read(begin, end, *seen, key="k"):
 
 
 def test_an_empty_history_is_linearizable():
-    """Nothing needs no explanation."""
+    """A history without operations is trivially linearizable."""
     assert linearizable([])
 
 
@@ -38,7 +38,7 @@ def test_a_read_may_or_may_not_see_what_happens_meanwhile():
     assert linearizable([append(1, 0, 5, 1), read(1, 2, 1)])
 
 
-def test_nobody_sees_the_past_again():
+def test_reads_are_monotonic():
     """Two reads one after the other: what the first saw the second sees too."""
     assert not linearizable([append(1, 0, 9, 1), read(1, 2, 1), read(3, 4)])
 
@@ -58,7 +58,7 @@ def test_a_value_that_failed_for_certain_must_never_be_seen():
 
 
 def test_different_lists_are_judged_apart():
-    """And the one that nothing explains is named."""
+    """The result names the list that is not linearizable."""
     history = [append(1, 0, 1, 1, key="fine"), append(2, 0, 1, 2, key="broken")]
 
     assert unexplained(history) is None

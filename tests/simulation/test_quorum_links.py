@@ -1,4 +1,4 @@
-"""Partial partitions: what is live is exactly what can be, nobody flaps, and all of it is safe."""
+"""Partial partitions: the cluster is safe, stable, and live wherever Raft can be."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BARRED = {
 
 
 def barred(topologies):
-    """Situations in which somebody has links to a majority, and nobody can be elected."""
+    """Return the situations in which a server reaches a majority but none is electable."""
     found = {}
     for topology in topologies:
         stuck = [str(each) for each in situations(topology) if not each.electable]
@@ -74,8 +74,8 @@ def test_situations_are_told_apart_up_to_symmetry():
     ]
 
 
-def test_who_is_electable_depends_on_links_and_logs():
-    """A majority within reach, and nothing newer on it."""
+def test_electability_depends_on_links_and_logs():
+    """A candidate must reach a majority whose logs are not newer than its own."""
     star = links(5, "ab ac ad")
 
     assert (0,) == Situation(star, 4, EVERYBODY).electable
@@ -110,7 +110,7 @@ def test_three_servers_do_what_can_be_done_in_every_topology():
 
 
 def test_five_servers_do_what_can_be_done_in_every_topology():
-    """Every leader, all logs equal: whoever has links to a majority is enough."""
+    """With equal logs, one server with links to a majority is enough."""
     every = [
         Situation(topology, each.leader, EVERYBODY)
         for topology in two_way(5)
@@ -123,8 +123,8 @@ def test_five_servers_do_what_can_be_done_in_every_topology():
     assert [] == judge(every)
 
 
-def test_five_servers_wait_where_nobody_can_be_elected():
-    """Without a term begun meanwhile; and all is well when the links are back."""
+def test_five_servers_wait_where_none_is_electable():
+    """No term is started meanwhile, and the cluster recovers when the links heal."""
     every = [
         each
         for topology in (*two_way(5), *one_way_family(5))
@@ -139,7 +139,7 @@ def test_five_servers_wait_where_nobody_can_be_elected():
 
 
 def test_five_servers_bear_links_that_work_one_way():
-    """A family of troubles that have been met, with equal logs."""
+    """Known one-way topologies are played with equal logs."""
     assert [] == judge(
         each
         for topology in one_way_family(5)
@@ -158,7 +158,7 @@ def test_plain_raft_flaps_where_ours_does_not():
 
 
 def test_an_idle_cluster_is_as_quiet(monkeypatch):
-    """Nobody is elected, and no term is begun, although no write makes candidates' logs old."""
+    """No election or new term occurs, although the candidates' logs stay up to date."""
     monkeypatch.setattr("tests.simulation.raft.links.WRITES", 0.001)
     every = [each for topology in any_way(3) for each in situations(topology)]
     equal = [each for each in every if len(each.fresh) == 3]
@@ -168,7 +168,7 @@ def test_an_idle_cluster_is_as_quiet(monkeypatch):
 
 
 def test_without_check_quorum_a_deaf_leader_stops_all(monkeypatch):
-    """It is heard, so nobody campaigns; it hears nothing, so nothing is committed."""
+    """Its heartbeats prevent elections, but it receives no replies and commits nothing."""
     situation = Situation(links(3, "a>b a>c bc"), 0, frozenset(range(3)))
     config = evolve(CONFIG, check_quorum=False)
 
@@ -188,7 +188,7 @@ def test_a_broken_promise_is_found(monkeypatch, capsys):
 
 
 def test_equal_arguments_give_equal_outcomes():
-    """And another seed other timeouts."""
+    """Another seed gives other timeouts."""
     situation = Situation(links(3, "ab"), 2, frozenset(range(3)))
 
     assert play(situation, hold=HOLD_MIN, seed=4) == play(situation, hold=HOLD_MIN, seed=4)

@@ -1,4 +1,4 @@
-"""The player: a run as frames, told in plain words, in a page that a browser can play."""
+"""Tests of the HTML animation of a run: its frames and captions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def records():
 
 
 def data_of(whole):
-    """What the page's script reads."""
+    """Return the data that the page's script reads."""
     (inner,) = re.findall(
         r'<script type="application/json" id="data">(.*?)</script>', whole, re.DOTALL
     )
@@ -34,7 +34,7 @@ def data_of(whole):
 
 
 def test_an_election_and_a_write_are_told_in_order(records):
-    """One sentence each, such as one says to somebody who watches."""
+    """Each step has a one-sentence caption."""
     story = [frame["told"] for frame in data_of(page(records, title="t"))["frames"]]
     expected = [
         "n1 starts, with what is on its disk.",
@@ -73,8 +73,8 @@ def test_the_frames_add_up_to_what_the_servers_had(records):
     assert all(logs["n1"][at] == logs[name][at] for name in logs for at in range(1, last + 1))
 
 
-def test_messages_arrive_after_they_were_sent_when_somebody_acts(records):
-    """So a player can let them move."""
+def test_messages_arrive_in_the_frame_of_their_receiver(records):
+    """The player needs both frames to animate a message."""
     data = data_of(page(records, title="t"))
     frames = data["frames"]
     assert data["flights"]
@@ -85,7 +85,7 @@ def test_messages_arrive_after_they_were_sent_when_somebody_acts(records):
     assert any(flight["lost"] for flight in data["flights"])
 
 
-def test_nothing_in_a_page_can_leave_its_place(records):
+def test_data_in_a_page_is_escaped(records):
     """Commands and exceptions are data, whatever they contain."""
     evil = "</script><script>alert(1)</script><!-- & @@data @@{title} $x \u2028"
     whole = page([*records, Note(99.0, "", evil)], title=evil, subtitle=evil)
@@ -96,7 +96,7 @@ def test_nothing_in_a_page_can_leave_its_place(records):
 
 
 def test_a_page_needs_nothing_from_outside(records):
-    """No address in it, but the name of SVG's vocabulary."""
+    """The only URL in the page is the SVG namespace."""
     whole = page([], title="t")
 
     assert {"http://www.w3.org/2000/svg"} == set(re.findall(r"""\w+://[^\s"'<]+""", whole))
@@ -118,7 +118,7 @@ def shown(whole, moment, *, then=""):
 
 @pytest.mark.skipif(not BROWSER, reason="there is no Chromium on the PATH")
 def test_a_browser_plays_it(records):
-    """It opens at a moment, shows who leads and what happened, and goes on when told to play."""
+    """The page opens at a given frame, shows the leader and the caption, and plays."""
     told = r'<p id="told"[^>]*>(.*?)</p>'
     whole = page(records, title="t")
     elected = next(

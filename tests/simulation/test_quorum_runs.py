@@ -1,4 +1,4 @@
-"""Whole clusters, simulated: promises kept in every seed, and every seed the same every time."""
+"""Simulated clusters keep the invariants, and every seed is deterministic."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.simulation.raft.__main__ import main
 
 
 def test_no_promise_is_broken_in_a_quick_sweep_and_everything_happens_in_it():
-    """A sweep in which a kind of trouble never happened would prove nothing about it."""
+    """A sweep in which a kind of fault never happened would prove nothing about it."""
     total = Report()
     for seed in range(1, 131):
         total.add(run(seed, steps=400))
@@ -47,7 +47,7 @@ def test_clusters_of_other_sizes_keep_their_promises(nodes):
 
 
 def test_equal_seeds_are_equal_runs_in_every_process():
-    """Whatever order sets and hashes have there."""
+    """The runs do not depend on the hash seed."""
     script = "from quorum.testing.simulation import run; print(run(5, steps=300).digests[5])"
     digests = [
         subprocess.run(
@@ -165,7 +165,7 @@ def test_a_machine_without_commands_is_refused():
 
 
 def test_the_command_prints_one_json_object(capsys):
-    """With what was done, what was broken on purpose, and what was found."""
+    """It lists the operations, the injected faults and the violations."""
     assert main(["--seeds", "2", "--first", "3", "--steps", "100", "--json"]) == 0
 
     report = json.loads(capsys.readouterr().out)

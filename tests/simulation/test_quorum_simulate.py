@@ -50,12 +50,12 @@ async def count(client):
 
 @pytest.fixture(autouse=True)
 def aside(monkeypatch, tmp_path):
-    """Failing runs are written where nobody minds."""
+    """Write failing runs to a temporary directory."""
     monkeypatch.chdir(tmp_path)
 
 
 def found_in(machine, workload=count, **options):
-    """What `simulate` has to say of it."""
+    """Return the failure that `simulate` reports."""
     with pytest.raises(SimulationFailed) as caught:
         simulate(machine, workload=workload, **options)
     return str(caught.value)
@@ -82,7 +82,7 @@ def test_a_machine_that_forgets_a_command_at_restore_is_found():
 
 
 def test_a_machine_with_chance_of_its_own_is_found():
-    """And said to be one."""
+    """The error says that it is not deterministic."""
 
     class Dice(Counter):
         def command(self, entry):
@@ -126,8 +126,8 @@ def test_states_that_differ_are_told_with_command_field_and_causes():
     assert "one object in two places (a snapshot makes two of it)" in said
 
 
-def test_what_is_no_class_and_no_trio_is_said_to_be():
-    """Instead of what Python makes of it."""
+def test_an_instance_or_an_asyncio_workload_gets_a_clear_error():
+    """The errors replace Python's less helpful ones."""
 
     async def foreign(client):
         await asyncio.sleep(0.1)
@@ -184,7 +184,7 @@ def test_a_lock_that_forgets_its_fencing_token_is_found():
 
 
 def test_invariants_are_put_to_every_replica_after_every_run():
-    """And after a snapshot was restored."""
+    """They also run after each restored snapshot."""
     seen = []
 
     def small(counter):
@@ -199,7 +199,7 @@ def test_invariants_are_put_to_every_replica_after_every_run():
 
 
 def test_in_the_end_replicas_are_compared_with_what_clients_know():
-    """What was acknowledged is there; whoever counts what is in doubt, too, is wrong."""
+    """Acknowledged commands are all there, but indeterminate ones need not be."""
 
     async def one(client):
         client.notes["asked"] += 1
@@ -218,7 +218,7 @@ def test_in_the_end_replicas_are_compared_with_what_clients_know():
 
 
 def test_a_command_that_fails_unexpectedly_is_found():
-    """`CommandMachine` makes an answer of an exception; whoever expects it catches it."""
+    """`CommandMachine` turns an exception into a result, which the workload must expect."""
 
     async def wrong(client):
         await client.propose(b"x")
@@ -268,7 +268,7 @@ def test_a_failing_run_says_how_to_see_it_and_how_to_repeat_it(monkeypatch, tmp_
 
 
 def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
-    """What is written may be another run, or nothing."""
+    """The written trace may show another run, or be missing."""
 
     async def moody(client):
         await trio.sleep(random.random())
@@ -346,7 +346,7 @@ def test_a_store_that_is_used_well_is_linearizable():
 
 
 def test_a_put_that_happens_twice_is_found():
-    """Tried again after an error that left it open, it undoes somebody else's put."""
+    """A retry after an indeterminate error overwrites another client's put."""
     said = found_in(Store, storing(insist), seeds=range(15, 100), clients=6)
 
     assert "Linearizability: no order of the calls explains the last of these" in said
@@ -354,7 +354,7 @@ def test_a_put_that_happens_twice_is_found():
 
 
 def test_reads_of_an_old_state_are_found():
-    """`max_age` gives up what the history is asked for."""
+    """Reads with `max_age` are not linearizable."""
     assert "Linearizability" in found_in(Store, storing(once, max_age=5.0), seeds=range(100))
 
 
@@ -459,8 +459,8 @@ async def buy_any(client):
     await client.replica.do(Tickets.sell, client.name)
 
 
-def test_a_repaired_part_in_which_nobody_can_be_elected_is_asked_for_nothing():
-    """In this seed the newest log was that of a server without a vote, by that log."""
+def test_progress_is_not_required_without_an_electable_server():
+    """In this seed the newest log belongs to a non-voter."""
 
     async def one(client):
         await client.propose(b"1")
@@ -483,7 +483,7 @@ async def work_alone(client):
 
 
 def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
-    """While it is cut off, somebody else has the lock."""
+    """Another client acquires the lock while the holder is partitioned."""
     faults = Faults(timed=("partition", "leader cut off", "pause"))
     simulate(Lease, workload=work_alone, faults=faults, seconds=6.0, seeds=range(5))
 

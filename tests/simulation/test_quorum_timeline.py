@@ -31,7 +31,7 @@ RECORDS: list[Record] = [
 
 
 def data_of(whole: str) -> dict[str, Any]:
-    """What the page's script reads."""
+    """Return the data that the page's script reads."""
     (inner,) = re.findall(
         r'<script type="application/json" id="data">(.*?)</script>', whole, re.DOTALL
     )
@@ -61,8 +61,8 @@ def test_text_has_a_line_for_all_that_happened_in_order():
     assert expected.splitlines() == list(text(RECORDS))
 
 
-def test_what_a_server_was_is_told_without_gaps():
-    """From its first start to the end of the run."""
+def test_role_periods_have_no_gaps():
+    """The periods cover the time from its first start to the end."""
     actual = [(s.node, s.begin, s.end, s.state, s.term) for s in spells(RECORDS)]
 
     assert [
@@ -102,7 +102,7 @@ def test_a_page_has_everything_that_text_has():
     assert [1.5] == [spell["begin"] for spell in data["spells"] if spell["elected"]]
 
 
-def test_nothing_in_a_page_can_leave_its_place():
+def test_data_in_a_page_is_escaped():
     """Texts of a run (commands, names, exceptions) are data, whatever they contain."""
     evil = "</script><script>alert(1)</script><!-- & $data ${title} \u2028"
     records: list[Record] = [
@@ -118,7 +118,7 @@ def test_nothing_in_a_page_can_leave_its_place():
 
 
 def test_a_page_needs_nothing_from_outside():
-    """No address in it, but the name of SVG's vocabulary."""
+    """The only URL in the page is the SVG namespace."""
     addresses = re.findall(r"""\w+://[^\s"'<]+""", page(RECORDS, title="t"))
 
     assert ["http://www.w3.org/2000/svg"] == addresses

@@ -97,8 +97,8 @@ def test_replicas_switch_together_while_servers_come_and_go():
     assert {1, 2, 3} == set(reached)
 
 
-def test_a_leader_that_does_not_ask_around_stops_somebody(monkeypatch: pytest.MonkeyPatch):
-    """Without its question a server meets a version that it does not understand."""
+def test_an_upgrade_without_the_version_check_stops_a_server(monkeypatch: pytest.MonkeyPatch):
+    """Without the check a server receives a version that it does not support."""
     anything: Callable[[object], int] = lambda _: 99
     monkeypatch.setattr(versions, "understood", anything)
     with pytest.raises(MachineTooOld):

@@ -1,4 +1,4 @@
-"""Sweeps over seeds: troubles of all kinds, then a calm in which everything must come right."""
+"""Sweeps over seeds: faults of all kinds, then a quiet phase in which the cluster must recover."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ def sweep() -> Report:
 
 
 def test_no_promise_is_broken(sweep: Report) -> None:
-    """Whatever the troubles, the invariants hold, and in the calm everything comes right."""
+    """The invariants hold under faults, and the cluster converges afterwards."""
     assert [] == [str(finding) for finding in sweep.violations]
 
 
 def test_no_promise_is_broken_by_fresh_seeds(run_seed: int) -> None:
-    """Each run of the suite tries seeds that nobody has tried before."""
+    """The seeds are derived from the seed of this test run."""
     for seed in (2 * run_seed + 1_000, 2 * run_seed + 1_001):
         assert [] == [str(finding) for finding in run(seed, periods=100).violations]
 
@@ -55,7 +55,8 @@ def test_the_sweep_is_not_an_idle_one(sweep: Report) -> None:
     ):
         assert sweep.happenings[happening] > 0, happening
     assert len(SEEDS) == len(sweep.settling)
-    assert len(SEEDS) / 2 < len(sweep.detecting)  # clusters of two have nobody left to detect
+    # A cluster of two has no member left to detect a crash.
+    assert len(SEEDS) / 2 < len(sweep.detecting)
 
 
 def test_a_seed_decides_the_run() -> None:
@@ -76,7 +77,7 @@ def test_a_seed_decides_the_run() -> None:
 
 
 def test_the_command_reports_what_it_did(capsys: pytest.CaptureFixture[str]) -> None:
-    """As one JSON object; the exit code is 0 as nothing was found."""
+    """The output is one JSON object, and the exit code is 0 without violations."""
     assert main(["--seeds", "1", "--first", "3", "--periods", "20", "--json"]) == 0
     told = json.loads(capsys.readouterr().out)
 

@@ -1,4 +1,4 @@
-"""The simulator bites: break one rule of gossip, and some seed must notice.
+"""The gossip simulator must detect each deliberately broken rule.
 
 A sweep without violations means as much as the sweep can see. `python -m tests.sabotage.gossip`
 prints the table that is run here row by row.
@@ -16,12 +16,12 @@ from tests.sabotage.gossip import ROWS
 
 @pytest.mark.parametrize("name", ROWS)
 def test_the_simulator_notices(name: str) -> None:
-    """A broken rule shows as a promise broken that stands on it, within some dozens of seeds."""
+    """A broken rule violates an invariant that depends on it."""
     assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
 
 
 def test_enough_rules_are_broken() -> None:
-    """At least 25, each with the mistake in words."""
+    """The table has at least 25 rows, each with a description."""
     assert len(ROWS) >= 25
     assert all(row.pitfall for row in ROWS.values())
 

@@ -67,7 +67,7 @@ def test_coordinates_are_measured_on_all_nets() -> None:
 
 
 def test_partitions_heal_in_time() -> None:
-    """Both kinds, the buried and the forgotten, at two sizes."""
+    """Both kinds heal, before and after tombstones are reaped, at two cluster sizes."""
     result = SCENARIOS["partition"](nodes=16, seeds=1)
 
     assert result.ok, result.as_text()
@@ -106,7 +106,7 @@ def test_each_seed_takes_a_balanced_part_of_the_papers_grid() -> None:
 
 
 def test_all_arms_run_the_same_cells() -> None:
-    """Whoever does the runs gets them all; the table adds up what comes back."""
+    """The executor receives all runs, and the table sums their results."""
     given: list[Run] = []
 
     def pretend(_: object, runs: Iterable[Run]) -> list[tuple[int, int, int, int]]:
@@ -122,8 +122,8 @@ def test_all_arms_run_the_same_cells() -> None:
     assert probe["FP %, seed 0"] == pytest.approx(probe["FP %"])
 
 
-def test_starved_members_are_suspected_and_not_buried() -> None:
-    """A few members in every cell: accusations where somebody is starved, deaths nowhere else."""
+def test_starved_members_are_suspected_and_not_declared_dead() -> None:
+    """Suspicions occur where members are starved, and false deaths nowhere else."""
     grid = sys.modules["tests.simulation.gossip.scenarios.grid"]
     deaths, suspicions, detected = grid.measure((20, 0, 0.05, 0))
     assert (0, 0, 19) == (deaths, suspicions, len(detected))
@@ -143,7 +143,7 @@ def test_runs_can_be_shared_by_processes(capsys: pytest.CaptureFixture[str]) -> 
 
 
 def test_a_measurement_goes_on_where_it_was_stopped(tmp_path: Path) -> None:
-    """What is in the file is not run again, and comes back in its place."""
+    """Runs in the file are not repeated, and their results keep their order."""
     asked: list[tuple[int, float]] = []
 
     def measure(run: tuple[int, float]) -> list[float]:
@@ -182,7 +182,9 @@ def test_what_a_scenario_cannot_take_is_refused(capsys: pytest.CaptureFixture[st
         assert "takes no --processes" in capsys.readouterr().err
 
 
-def test_poor_links_between_data_centres_kill_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_poor_links_between_data_centres_cause_no_false_failures(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Slow, of one direction, or none between two of three: for longer than a suspicion lasts."""
     monkeypatch.setattr(sys.modules["tests.simulation.gossip.scenarios.wan"], "HOURS", 0.1)
     result = SCENARIOS["wan"](seeds=1)

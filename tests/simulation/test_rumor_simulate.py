@@ -1,4 +1,4 @@
-"""`rumor.testing.simulate`: an application on a cluster in trouble, and what it finds."""
+"""Tests of `rumor.testing.simulate`, which runs an application under faults."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from rumor.testing import SimulationFailed, simulate
 
 
 class Presence:
-    """Who is online, as the events of its agent say."""
+    """Tracks the online members by its agent's events."""
 
     def __init__(self):
         self.online = set()
@@ -34,12 +34,12 @@ def everybody_is_seen(running):
 
 
 def test_an_application_that_hears_all_comes_to_the_truth():
-    """Whatever it went through."""
+    """Its view converges after any faults."""
     simulate(Presence, outcome=everybody_is_seen, seeds=range(5))
 
 
 def test_an_application_that_forgets_an_event_is_found():
-    """Whoever takes suspects for gone must hear it when they have refuted."""
+    """An application that treats suspects as gone must also handle their recovery."""
 
     class Forgetful(Presence):
         def hear(self, event):
@@ -57,7 +57,7 @@ def test_an_application_that_forgets_an_event_is_found():
 
 
 def test_an_application_that_raises_is_found():
-    """At once."""
+    """The exception ends the run immediately."""
 
     class Broken(Presence):
         def hear(self, event):
@@ -70,7 +70,7 @@ def test_an_application_that_raises_is_found():
 
 
 def test_one_seed_can_be_repeated(monkeypatch):
-    """By the variable that the error names."""
+    """The environment variable in the error selects the seed."""
     monkeypatch.setenv("SIMULATE_SEED", "3")
     starts = []
 

@@ -1,4 +1,4 @@
-"""What a cluster does about one trouble at a time."""
+"""Tests of a cluster's reaction to one fault at a time."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.simulation.gossip.codec import Codec, read_by
 
 
 class Cluster:
-    """Members named a0, a1, …, all joined and settled, and what they have told their users."""
+    """Members a0, a1, … that have joined and converged, with their notifications."""
 
     def __init__(self, size: int, *, seed: int = 1, config: Config | None = None) -> None:
         self.told: Counter[tuple[type, str]] = Counter()
@@ -45,22 +45,22 @@ class Cluster:
         self.told[type(told), told.member.name] += 1
 
     def held(self, observer: str, name: str) -> Health | None:
-        """What one member holds another for."""
+        """Return the health that one member records for another."""
         core = self.world.hosts[observer].core
         assert core is not None
         peer = core.members.get(name)
         return peer.health if peer is not None else None
 
     def all_hold(self, name: str, *healths: Health | None) -> bool:
-        """Whether all members that run hold `name` for one of these."""
+        """Return True if all running members record one of these healths for `name`."""
         return all(self.held(host.name, name) in healths for host in self.world.up())
 
     def agree(self) -> bool:
-        """Whether everybody who runs is held alive by everybody."""
+        """Return True if all running members list each other as alive."""
         return all(self.all_hold(host.name, Health.ALIVE) for host in self.world.up())
 
 
-def test_without_loss_nobody_is_missed() -> None:
+def test_without_loss_an_event_reaches_every_member() -> None:
     """Chance would leave out several of 30 members that each pass an event on three times."""
     cluster = Cluster(30, config=Config(gossip_nodes=2, transmit_multiplier=1.5))
     for number in range(20):
@@ -71,7 +71,7 @@ def test_without_loss_nobody_is_missed() -> None:
 
 
 @pytest.mark.parametrize("size", [2, 5, 30])
-def test_nobody_is_accused_without_a_fault(size: int) -> None:
+def test_no_member_is_suspected_without_a_fault(size: int) -> None:
     """Ten minutes at rest: no suspicion, and two to three datagrams a member and second."""
     cluster = Cluster(size)
     before = sum(host.packets for host in cluster.world.up())
@@ -82,7 +82,7 @@ def test_nobody_is_accused_without_a_fault(size: int) -> None:
     assert 1.9 < sent / size / 600 < 2.2
 
 
-def test_loss_alone_kills_nobody() -> None:
+def test_loss_alone_causes_no_false_failures() -> None:
     """At 5 % loss there are suspicions in ten minutes of 30 members, and no death."""
     cluster = Cluster(30)
     cluster.world.network.loss = 0.05
@@ -106,7 +106,7 @@ def test_a_crash_is_known_to_all_in_time(size: int, loss: float) -> None:
 
 
 def test_a_short_pause_is_forgiven() -> None:
-    """Who was stopped for three seconds reads its mail before it looks at the clock."""
+    """A member that was paused for three seconds handles its messages before its timers."""
     for seed in range(5):
         cluster = Cluster(8, seed=seed)
         cluster.world.hold("a3", Mode.PAUSED)
@@ -120,8 +120,8 @@ def test_a_short_pause_is_forgiven() -> None:
         assert cluster.agree()
 
 
-def test_who_leaves_has_not_failed() -> None:
-    """At 5 % loss, among 30 members, everybody reports a farewell and nobody a failure."""
+def test_a_leaving_member_is_not_reported_as_failed() -> None:
+    """At 5 % loss all 30 members report a leave, and none a failure."""
     for seed in range(4):
         cluster = Cluster(30, seed=seed)
         cluster.world.network.loss = 0.05
@@ -134,12 +134,12 @@ def test_who_leaves_has_not_failed() -> None:
 
 
 def test_churn_delays_no_event_and_leaves_nothing_behind() -> None:
-    """One comes and one goes all the time: events are as fast as at rest, nobody is buried."""
+    """Under constant churn events spread as fast as at rest, without false failures."""
     cluster = Cluster(30)
     world = cluster.world
 
     def delivery() -> float:
-        """Say something; return the seconds until all who stay have heard it."""
+        """Send an event; return the seconds until all remaining members have delivered it."""
         world.say("a1", "event", b"")
         key = list(world.deliveries.times)[-1]
         return world.run_until(
@@ -161,8 +161,8 @@ def test_churn_delays_no_event_and_leaves_nothing_behind() -> None:
     assert {0} == {host.core.statistics().backlog for host in world.up() if host.core}
 
 
-def test_a_member_that_is_heard_by_nobody_disturbs_nobody() -> None:
-    """It is buried once, and buries the others once; no storm, and no third member is accused."""
+def test_a_member_that_cannot_send_disturbs_no_other() -> None:
+    """Each side declares the other dead once; there is no storm and no other suspicion."""
     cluster = Cluster(12)
     world = cluster.world
 
@@ -180,7 +180,7 @@ def test_a_member_that_is_heard_by_nobody_disturbs_nobody() -> None:
     assert {1} == {cluster.told[Failed, name] for name in cluster.names if name != "a3"}
 
 
-def test_a_crash_makes_nobody_doubt_its_own_health() -> None:
+def test_a_crash_does_not_lower_the_local_health_of_others() -> None:
     """With the shipped settings the helpers' nacks arrive in time (memberlist's do not)."""
     cluster = Cluster(10)
     cluster.world.crash("a4")
@@ -190,8 +190,8 @@ def test_a_crash_makes_nobody_doubt_its_own_health() -> None:
         assert max(scores) <= 1
 
 
-def test_a_partition_heals_after_both_sides_have_buried_each_other() -> None:
-    """One cluster again within two rounds of attempts, once the network is."""
+def test_a_partition_heals_after_both_sides_declared_each_other_dead() -> None:
+    """The cluster merges within two reconnect rounds after the network heals."""
     cluster = Cluster(12)
     cluster.world.network.sides = {f"a{number}": 1 for number in range(5)}
     cluster.world.run(300)
@@ -204,7 +204,7 @@ def test_a_partition_heals_after_both_sides_have_buried_each_other() -> None:
 
 
 def test_a_partition_longer_than_tombstones_heals_by_seeds() -> None:
-    """Who has forgotten everybody still knows its seeds."""
+    """A member that has reaped all others still knows its seeds."""
     config = Config(tombstone_time=60)
     cluster = Cluster(6, config=config)
     cluster.world.network.sides = {"a4": 1, "a5": 1}
@@ -216,8 +216,8 @@ def test_a_partition_longer_than_tombstones_heals_by_seeds() -> None:
     assert cluster.world.run_until(cluster.agree, within=60) < inf
 
 
-def test_who_cannot_reach_each_other_but_through_others_stay_members() -> None:
-    """A link cut both ways for a quarter of an hour: helpers vouch, and nobody is buried."""
+def test_members_that_are_reachable_only_indirectly_stay_alive() -> None:
+    """Indirect probes prevent false failures while one link is cut for 15 minutes."""
     cluster = Cluster(8)
     cluster.world.network.cuts |= {("a1", "a2"), ("a2", "a1")}
     cluster.world.run(900)
@@ -226,7 +226,7 @@ def test_who_cannot_reach_each_other_but_through_others_stay_members() -> None:
 
 
 def test_a_restart_under_the_same_name_is_the_same_member() -> None:
-    """A quick one goes by without a funeral; all hold the new life's metadata."""
+    """A quick restart causes no failure report, and all members get the new metadata."""
     cluster = Cluster(8)
     cluster.world.crash("a2")
     cluster.world.run(0.5)
@@ -238,7 +238,7 @@ def test_a_restart_under_the_same_name_is_the_same_member() -> None:
         assert b"new" == host.core.members["a2"].meta
 
 
-def test_a_member_blocked_for_long_is_buried_and_returns() -> None:
+def test_a_member_blocked_for_long_is_declared_dead_and_returns() -> None:
     """It is declared dead while it does not answer, and refutes when it does."""
     cluster = Cluster(10)
     cluster.world.hold("a4", Mode.BLOCKED)
@@ -273,7 +273,7 @@ def test_what_members_read_is_what_was_sent(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_full_inbox_drops_and_counts() -> None:
-    """What arrives at a stopped process is bounded, as a socket's buffer is."""
+    """The queue of a stopped process is bounded, like a socket's buffer."""
     cluster = Cluster(3)
     cluster.world.hold("a1", Mode.PAUSED)
     *_, datagram = cluster.world.recent[-1]

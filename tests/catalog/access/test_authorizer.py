@@ -63,7 +63,7 @@ INSTANCES = {"service_prefix": {"": {"policy": "read"}}, "node_prefix": {"": {"p
 async def test_a_refusal_names_the_token_by_its_accessor_and_the_missing_permission(
     agent, make_token
 ):
-    """In Consul's words, and never by its secret."""
+    """The text is Consul's, and never contains the secret."""
     secret = await make_token(agent, READ_A)
     accessor = (await agent.ask(ResolveToken(acl_token=secret))).token.accessor
 
@@ -95,7 +95,7 @@ async def test_an_unknown_token_is_refused_even_for_lists(agent):
 
 
 async def test_a_token_that_has_expired_is_unknown_at_once(agent):
-    """And the leader deletes it."""
+    """The leader then deletes it."""
     token = Token(str(uuid4()), "short", expires=time.time() + 0.2)
     await agent.ask(ChangeAccess(SetToken(token), acl_token=ROOT))
     await agent.ask(Keys(acl_token="short"))
@@ -192,8 +192,8 @@ async def test_a_service_id_is_reused_only_with_permission_for_its_former_name(a
         await agent.ask(Register(Service("db", "1"), acl_token=secret))
 
 
-async def test_whoever_may_write_a_node_may_remove_its_services(agent, make_token):
-    """Also those whose own token has ended."""
+async def test_write_access_to_a_node_allows_removing_its_services(agent, make_token):
+    """This includes services whose own token has ended."""
     mine = await make_token(agent, {"service": {"web": {"policy": "write"}}})
     await agent.ask(Register(Service("web"), acl_token=mine))
     accessor = (await agent.ask(ResolveToken(acl_token=mine))).token.accessor
@@ -206,7 +206,7 @@ async def test_whoever_may_write_a_node_may_remove_its_services(agent, make_toke
 
 
 async def test_a_session_belongs_to_its_node(agent, make_token):
-    """Who may write sessions of another node may neither create nor end it."""
+    """Session permissions for another node allow neither creating nor ending it."""
     session = Session(str(uuid4()), "n1")
     secret = await make_token(agent, {"session": {"n2": {"policy": "write"}}})
     with pytest.raises(PermissionDenied):
@@ -266,7 +266,7 @@ async def test_a_request_that_waits_fails_as_soon_as_its_token_ends(agent, make_
 
 
 async def test_secrets_are_shown_only_to_those_who_may_write_them(agent, make_token):
-    """And a caller's own to itself."""
+    """Callers can always see their own secret."""
     reader = await make_token(agent, {"acl": "read"})
 
     secrets = {one.secret for one in (await agent.ask(Tokens(acl_token=reader))).value}
@@ -325,8 +325,8 @@ async def test_report_only_mode_logs_what_it_would_deny(agent, caplog):
 
 
 @pytest.mark.parametrize("acl", [AccessConfig()])
-async def test_without_access_control_nobody_can_prepare_tokens_for_later(agent):
-    """Whoever did so would own the cluster once access control is enabled."""
+async def test_tokens_cannot_be_created_while_access_control_is_disabled(agent):
+    """Such a token would control the cluster once access control is enabled."""
     for request in (Bootstrap(), Tokens(), ChangeAccess(SetToken(Token(str(uuid4()), "x")))):
         with pytest.raises(AccessDisabled):
             await agent.ask(request)

@@ -142,7 +142,7 @@ async def test_tokens_are_updated_cloned_and_deleted(root):
     assert (gone.status_code, gone.text) == (403, "ACL not found")
 
 
-async def test_nobody_deletes_the_token_that_the_request_is_made_with(root):
+async def test_a_token_cannot_delete_itself(root):
     """It would be the last request with it."""
     mine = (await root.get("acl/token/self")).json()["AccessorID"]
 
@@ -226,7 +226,7 @@ async def test_a_template_shows_what_it_grants(root):
 
 
 async def test_a_response_says_that_it_is_not_complete(root, web):
-    """But not to callers without a token, who must not learn that there is more."""
+    """Anonymous callers do not get the header, because it reveals hidden results."""
     await root.put("kv/a", content=b"1")
     secret = (await put(root, "acl/token"))["SecretID"]
     header = "X-Consul-Results-Filtered-By-ACLs"
@@ -268,7 +268,7 @@ async def test_the_agents_own_tokens_can_be_set(root, web):
 
 @pytest.mark.parametrize("acl", [AccessConfig(enabled=True, default_policy="deny")])
 async def test_the_first_token_is_created_by_anyone_and_once(web):
-    """Until then, unknown tokens are told why they are."""
+    """Before the bootstrap, the error for an unknown token says that it is needed."""
     unknown = await web.get("acl/tokens?token=x")
     assert unknown.text == (
         "ACL system must be bootstrapped before making any requests that require authorization: "

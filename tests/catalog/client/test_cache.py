@@ -1,4 +1,4 @@
-"""A subscriber's copy: forward only, never over a gap, and it knows its age."""
+"""Tests of a subscriber's copy: it only moves forward, has no gaps, and knows its age."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def test_an_empty_delta_is_a_sign_of_life(cache: Cache) -> None:
 
 
 def test_a_newer_view_replaces_the_copy(cache: Cache) -> None:
-    """A view needs no history; whether it brought anything new is told."""
+    """A view needs no history, and the result says whether anything changed."""
     assert not cache.apply(View(5, "web", (A, B)), now=11.0)
     assert cache.apply(View(6, "web", (B,)), now=12.0)
     assert View(6, "web", (B,)) == cache.lookup()
@@ -159,8 +159,8 @@ def test_a_copy_of_a_prefix_goes_forward_only() -> None:
     assert [one.key for one in cache.items()] == ["a/y", "a/z"]
 
 
-def test_all_there_is_says_what_is_gone() -> None:
-    """A copy whose past was forgotten learns of deletions from the whole."""
+def test_a_full_update_reveals_deletions() -> None:
+    """A full update reveals deletions whose history was dropped."""
     cache = KeyCache("")
     cache.apply(KeyDelta(0, 4, "", (entry("x", 2), entry("y", 3)), whole=True), now=1.0)
     update = KeyDelta(4, 9, "", (entry("y", 3),), whole=True)

@@ -52,7 +52,7 @@ async def agent(nursery) -> Agent:
 
 
 async def test_a_service_is_registered_while_the_block_lasts(agent, autojump_clock):
-    """And withdrawn by its end, however that comes."""
+    """It is deregistered however the block ends."""
     async with agent.registered(WEB) as index:
         assert 1 == index
     assert BOTH == agent.asked
@@ -99,7 +99,7 @@ async def test_what_was_refused_withdraws_nothing(agent, autojump_clock):
 
 
 async def test_leaving_is_bounded(agent, autojump_clock):
-    """By time, and an agent that cannot write now does it later."""
+    """Leaving has a timeout, and the agent completes the write later."""
     agent.slow.add(Deregister)
     begun = trio.current_time()
     async with agent.registered(WEB):

@@ -41,7 +41,7 @@ class Catalog(Blocks):
         self.renewals = 0
         self.writes = 0
         self.lose_answers = 0
-        """So many answers to writes are lost on their way."""
+        """The number of answers to writes that will be lost."""
         self.do(JOIN)
 
     async def ask(self, request):
@@ -102,7 +102,7 @@ async def test_a_session_lives_as_long_as_its_block(catalog, autojump_clock):
 
 
 async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, autojump_clock):
-    """The owner hears of it with the next renewal, at the latest."""
+    """The owner notices at its next renewal at the latest."""
     begun = trio.current_time()
     with pytest.raises(SessionLost, match="has ended at the servers"):
         async with catalog.session(ttl=9.0) as session:
@@ -114,7 +114,7 @@ async def test_a_session_that_ended_at_the_servers_cancels_its_block(catalog, au
 
 
 async def test_without_servers_a_session_is_given_up_after_its_ttl(catalog, autojump_clock):
-    """Not before, since they may come back, and not after, since it may be over."""
+    """The servers may return before the TTL, and may end the session after it."""
     with pytest.raises(SessionLost, match="could not be renewed for 9 s"):
         async with catalog.session(ttl=9.0):
             await trio.sleep(30)
@@ -136,8 +136,8 @@ async def test_a_short_outage_costs_no_session(catalog, autojump_clock):
     assert not session.lost
 
 
-async def test_a_lost_session_is_told_to_who_did_not_wait(catalog, autojump_clock):
-    """A block that ends by itself after the loss must not be taken for protected."""
+async def test_a_lost_session_is_raised_at_the_end_of_the_block(catalog, autojump_clock):
+    """A block that ends normally after the loss must still raise."""
     with pytest.raises(SessionLost):
         async with catalog.session() as session:
             session.lose("for a test")
@@ -173,7 +173,7 @@ async def test_an_answer_that_was_lost_makes_no_second_session(catalog, autojump
 
 
 async def test_a_session_that_has_ended_gets_no_lock(catalog, autojump_clock):
-    """Whoever asks for one hears of it at once."""
+    """An attempt to acquire one fails immediately."""
     with pytest.raises(SessionLost, match="has ended at the servers"):
         async with catalog.session() as session:
             catalog.do(DestroySession(session.id))
@@ -182,7 +182,7 @@ async def test_a_session_that_has_ended_gets_no_lock(catalog, autojump_clock):
 
 
 async def test_a_lock_has_one_holder_and_growing_tokens(catalog, nursery, autojump_clock):
-    """Whoever waits gets it when it is released, without a delay."""
+    """A waiter acquires the lock when it is released, without a lock-delay."""
     inside, tokens = 0, []
 
     async def work() -> None:
@@ -229,7 +229,7 @@ async def test_a_lock_of_a_lost_session_is_delayed(catalog, autojump_clock):
 
 
 async def test_a_key_that_is_taken_away_cancels_the_block(catalog, autojump_clock):
-    """Locks are advisory: who deletes the key, or has it released, ends the lock."""
+    """Locks are advisory, so deleting or releasing the key ends the lock."""
     with pytest.raises(SessionLost, match="taken away"):
         async with catalog.lock("k"):
             catalog.do(DeleteKey("k"))
@@ -264,7 +264,7 @@ async def test_nothing_is_written_without_the_lock(catalog, autojump_clock):
 
 
 async def test_a_cancelled_block_lets_go(catalog, autojump_clock):
-    """And without a lock-delay, since its holder knows."""
+    """There is no lock-delay, because the holder released the lock itself."""
     for _ in range(3):
         with trio.move_on_after(1):
             async with catalog.lock("k"):
@@ -273,7 +273,7 @@ async def test_a_cancelled_block_lets_go(catalog, autojump_clock):
         assert () == catalog.registry.sessions()
 
 
-async def test_who_gives_up_waiting_leaves_nothing_behind(catalog, autojump_clock):
+async def test_a_cancelled_waiter_leaves_nothing_behind(catalog, autojump_clock):
     """Wherever it is cancelled, the key and the session are free at once."""
     for milliseconds in range(1, 100, 7):
         with trio.move_on_after(milliseconds / 1000):
@@ -307,7 +307,7 @@ async def test_an_outage_ends_no_wait_but_the_session_does(catalog, nursery, aut
 
 
 async def test_a_lost_answer_to_an_acquisition_is_asked_again(catalog, autojump_clock):
-    """What is held already is held."""
+    """Acquiring a key again is idempotent."""
     async with catalog.session() as session:
         catalog.lose_answers = 1
         async with session.lock("k") as held:
@@ -340,7 +340,7 @@ async def test_a_semaphore_lets_in_as_many_as_it_has_slots(catalog, autojump_clo
 
 
 async def test_a_leader_says_who_it_is(catalog, autojump_clock):
-    """By default with the name of its agent; nobody leads before and after."""
+    """The default value is the agent's name; there is no leader before and after the block."""
     assert await catalog.leader("e") is None
     async with catalog.elected("e"):
         assert b"n" == await catalog.leader("e")

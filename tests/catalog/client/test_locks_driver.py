@@ -18,7 +18,7 @@ async def leader_of(servers):
 
 
 async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, nursery, eventually):
-    """Gossip ends the session, the delay is kept, the token grows, the holder is told."""
+    """Gossip ends the session, the lock-delay holds, the token grows, and the holder fails."""
     servers = await agents.start_three()
     client = await agents.start("c1", join=[servers["s1"].address])
     outcomes, holds = [], trio.Event()
@@ -94,7 +94,7 @@ async def test_what_is_drained_or_maintained_is_seen_by_all(agents, eventually):
 
 
 async def test_a_client_without_servers_answers_from_its_copies(agents, eventually):
-    """What it was asked for before, with the age of that; other questions fail."""
+    """Cached lookups succeed and report their age; other requests fail."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     client = await agents.start("c1", join=[server.address], hold=0.3)
     await server.register(Service("web"))

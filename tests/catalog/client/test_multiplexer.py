@@ -90,7 +90,7 @@ async def test_another_server_continues_without_a_gap(replica, stack, autojump_c
 
 
 async def test_without_a_server_subscriptions_grow_old(replica, stack, autojump_clock):
-    """And they recover."""
+    """They recover when a server is back."""
     web = await stack.follow("web")
     await anext(web)
     replica.fail(NoServers("down"))

@@ -87,7 +87,7 @@ async def test_first_comes_the_view_and_then_each_change(script, web, autojump_c
 
 
 async def test_a_reader_alone_asks_by_itself(script, nursery, autojump_clock):
-    """Without a block there is nobody else who would; a lost server is no end."""
+    """Without a block the reader sends the requests, and survives a lost server."""
     script.say(View(1, "web", (instance(1),)))
     script.say(NoServers("gone"))
     script.say(Delta(1, 2, "web", (added(2),)))
@@ -111,7 +111,7 @@ async def test_an_empty_service_is_a_view_too(script, web, autojump_clock):
 
 
 async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojump_clock):
-    """It goes on where it stopped, at whoever answers; what came twice is told once."""
+    """The subscription resumes at any server, and duplicate changes are reported once."""
     script.say(View(3, "web", (instance(3),)))
     await anext(web)
     await wait_all_tasks_blocked()
@@ -157,7 +157,7 @@ async def test_a_slow_reader_gets_a_view_instead(script, web, autojump_clock):
 
 
 async def test_a_forgotten_past_gives_a_view_if_anything_changed(script, web, autojump_clock):
-    """The server says so by sending one; if it is as of the index that we have, nobody is woken."""
+    """The server sends a full view, which wakes the reader only if its index is newer."""
     script.say(View(1, "web", (instance(1),)))
     await anext(web)
     script.say(View(1, "web", (instance(1),)))
@@ -178,7 +178,7 @@ async def test_a_cluster_founded_anew_begins_from_nothing(script, web, autojump_
 
 
 async def test_the_end_of_the_block_ends_the_iteration(script, nursery, autojump_clock):
-    """What was not read yet can still be read."""
+    """Unread changes can still be read."""
     web = Subscription("web", Direct(script), random=Random(1))
     async with background_task(nursery, web.run):
         script.say(View(3, "web", (instance(3),)))

@@ -28,7 +28,7 @@ def test_addresses_are_host_and_port(text, address):
 
 
 @given(st.text(max_size=20))
-def test_whatever_is_no_address_is_refused(text):
+def test_an_invalid_address_is_refused(text):
     """Any text gives an address or one error."""
     with contextlib.suppress(ConfigError):
         host, port = parse_address(text)
@@ -70,14 +70,14 @@ def test_whatever_is_no_address_is_refused(text):
         ({"hold": "7s"}, "hold must be a number of seconds"),
     ],
 )
-def test_what_makes_no_sense_is_named(settings, says):
+def test_an_invalid_setting_is_named(settings, says):
     """The error says which setting, and what to write instead."""
     with pytest.raises(ConfigError, match=says):
         AgentConfig(**{"name": "a", **settings})
 
 
 def test_a_dev_agent_is_a_server_by_itself():
-    """In memory, and in need of nobody, so that it need not wait long for anybody."""
+    """It runs in memory without peers, so its election timeout is short."""
     config = AgentConfig.dev()
 
     assert (True, 1, None) == (config.server, config.bootstrap_expect, config.data_dir)
@@ -90,7 +90,7 @@ def test_a_server_with_data_need_not_say_how_it_began():
 
 
 def test_servers_stop_and_clients_leave():
-    """At a signal; either may be told otherwise."""
+    """This is the default at a signal, and a setting overrides it."""
     server: dict[str, Any] = {"server": True, "bootstrap_expect": 1}
 
     assert [False, True] == [AgentConfig("a", **server).leaves, AgentConfig("a").leaves]

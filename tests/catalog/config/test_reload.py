@@ -1,4 +1,4 @@
-"""An agent that reads its file again, or is told to leave: as a process, by its signals."""
+"""Tests of an agent process that reloads its configuration or leaves, also by signals."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def start(path: Path) -> subprocess.Popen[str]:
 
 
 def free_address() -> str:
-    """Return an address where nobody listens at this moment."""
+    """Return an address whose port is currently free."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{probe.getsockname()[1]}"
@@ -89,7 +89,7 @@ async def test_an_agent_without_a_file_says_so(agents):
 
 
 async def test_two_clusters_of_agents_meet_by_request(agents, unused_address):
-    """And who is not there is named."""
+    """The error names an address that does not answer."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     client = await agents.start("c1")
     assert 1 == await client.ask(JoinOthers((first.address,)))

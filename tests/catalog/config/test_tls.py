@@ -58,7 +58,7 @@ def unchecked(monkeypatch):
 
 
 def trust_of(settings) -> Trust:
-    """What a user with such a certificate connects with."""
+    """Return the TLS settings of a user with such a certificate."""
     return Trust(settings["tls_ca"], settings["tls_cert"], settings["tls_key"])
 
 
@@ -79,7 +79,7 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
 
 
 async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
-    """Without TLS, with it where there is none, or with a certificate of somebody else."""
+    """This covers missing TLS, unexpected TLS, and a foreign certificate."""
     caplog.set_level(logging.INFO, logger="catalog")
     server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
     plain = await agents.start("p1", server=True, bootstrap_expect=1)
@@ -146,7 +146,7 @@ async def test_agents_give_their_requests_to_servers_only(agents, issue, uncheck
 
 
 async def test_gossip_needs_the_key(agents):
-    """An agent with another one, or with none, meets nobody."""
+    """An agent with another key, or with none, cannot join."""
     first = await agents.start("s1", server=True, bootstrap_expect=1, encrypt=ENCRYPT)
     friend = await agents.start("c1", join=[first.address], encrypt=ENCRYPT)
     assert 2 == len(await friend.members())
@@ -173,8 +173,8 @@ async def test_one_host_gets_no_more_than_its_share(agents):
 
 
 @pytest.mark.parametrize("magic", [MAGIC, QUORUM_MAGIC])
-async def test_whoever_asks_in_clear_is_hung_up_on(agents, issue, magic):
-    """By either protocol that TLS guards."""
+async def test_a_plain_text_connection_is_closed(agents, issue, magic):
+    """Both protocols that TLS protects close it."""
     server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
     await server.wait_leader()
     host, port = server.address.split(":")
@@ -247,10 +247,8 @@ async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, 
 
 
 @pytest.mark.parametrize("names", [("c1",), ("c1", ROLE), ("s9", "server.dc2.catalog")])
-async def test_with_another_certificate_nobody_speaks_as_a_server_of_a_data_centre(
-    agents, issue, names
-):
-    """Neither a client, nor a server in the name of another one."""
+async def test_a_wan_server_needs_its_own_certificate(agents, issue, names):
+    """A client cannot act as a server, nor one server as another."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, **WAN, **issue("s1", ROLE))
     trust = trust_of(issue(*names))
     async with open_connections(cluster="default/*", name="s9.dc1", trust=trust) as connections:

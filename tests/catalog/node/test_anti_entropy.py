@@ -1,4 +1,4 @@
-"""What is registered here, kept true in a catalog that misbehaves."""
+"""Tests of anti-entropy against an unreliable catalog."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ async def test_registrations_at_the_same_time_share_writes(catalog, anti_entropy
 
 
 async def test_what_could_not_be_written_is_written_later(catalog, anti_entropy, autojump_clock):
-    """The caller is told, the record stays."""
+    """The caller gets the error, and the agent keeps the registration."""
     await trio.sleep(1)
     catalog.down = True
     with pytest.raises(NoLeader):
@@ -157,8 +157,8 @@ async def test_tampering_is_repaired(catalog, anti_entropy, autojump_clock):
     assert {"web": Status.PASSING} == catalog.statuses()
 
 
-async def test_a_change_costs_one_write_and_no_look(catalog, anti_entropy, autojump_clock):
-    """What the catalog has is known since the write before."""
+async def test_a_change_costs_one_write_and_no_read(catalog, anti_entropy, autojump_clock):
+    """The agent knows the catalog's state from its previous write."""
     await trio.sleep(1)  # the agent compares everything when it starts
     await anti_entropy.register(Register(Service("web")))
     before = catalog.writes, catalog.asked
@@ -170,8 +170,8 @@ async def test_a_change_costs_one_write_and_no_look(catalog, anti_entropy, autoj
     assert {"web": Status.PASSING} == catalog.statuses()
 
 
-async def test_who_registers_the_same_again_gets_it_back(catalog, anti_entropy, autojump_clock):
-    """Even if somebody else removed it, and long before the next full comparison."""
+async def test_registering_again_restores_a_removed_service(catalog, anti_entropy, autojump_clock):
+    """This repairs another client's removal before the next full comparison."""
     await anti_entropy.register(Register(Service("web")))
     catalog.do(DeregisterService("n", "web"))
     await anti_entropy.register(Register(Service("web")))
@@ -182,7 +182,7 @@ async def test_who_registers_the_same_again_gets_it_back(catalog, anti_entropy, 
 async def test_heartbeats_change_the_catalog_only_when_the_state_changes(
     catalog, anti_entropy, autojump_clock
 ):
-    """And silence does, too."""
+    """An expired TTL changes the catalog too."""
     await anti_entropy.register(Register(Service("web", checks=[TtlCheck(5)])))
     writes = catalog.writes
     for _ in range(20):
@@ -195,8 +195,8 @@ async def test_heartbeats_change_the_catalog_only_when_the_state_changes(
     assert {"web": Status.CRITICAL} == catalog.statuses()
 
 
-async def test_a_condemned_service_is_removed(catalog, anti_entropy, autojump_clock):
-    """Here and in the catalog."""
+async def test_a_service_that_stays_critical_is_removed(catalog, anti_entropy, autojump_clock):
+    """It is removed from the agent and from the catalog."""
     await anti_entropy.register(
         Register(Service("web", checks=[TtlCheck(5, deregister_critical_after=10)]))
     )
@@ -276,7 +276,7 @@ async def test_registrations_survive_their_agent(catalog, nursery, tmp_path, aut
 async def test_a_crash_between_disk_and_catalog_leaves_no_zombie(
     catalog, nursery, tmp_path, autojump_clock
 ):
-    """What was deregistered while no server answered does not come back."""
+    """A service that was deregistered while no server answered does not come back."""
     record = open_record(AgentConfig("n", data_dir=tmp_path))
     anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
     await anti_entropy.register(Register(Service("web")))
@@ -293,7 +293,7 @@ async def test_a_crash_between_disk_and_catalog_leaves_no_zombie(
     assert {} == catalog.statuses()
 
 
-async def test_who_leaves_comes_back_with_its_services(catalog, tmp_path, autojump_clock):
+async def test_an_agent_that_left_comes_back_with_its_services(catalog, tmp_path, autojump_clock):
     """They leave the catalog, and stay on the disk."""
     record = open_record(AgentConfig("n", data_dir=tmp_path))
     anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
@@ -305,7 +305,7 @@ async def test_who_leaves_comes_back_with_its_services(catalog, tmp_path, autoju
     assert [Service("web")] == list(record.kept.services)
 
 
-async def test_a_full_disk_is_told_to_who_registers(catalog, tmp_path, autojump_clock):
+async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_clock):
     """The service is there until the agent stops, and the error says so."""
     record = open_record(AgentConfig("n", data_dir=tmp_path / "d"))
     (tmp_path / "d").write_text("a file where the directory should be")
@@ -345,7 +345,7 @@ async def test_a_burst_of_registrations_shares_files(
 
 
 class KnownAgents:
-    """Knows servers, and rings."""
+    """A stub of the member list that signals changes."""
 
     def __init__(self) -> None:
         self.servers = {"s1": ("h", 1)}
@@ -378,7 +378,7 @@ async def test_a_server_that_comes_is_compared_with_soon(
 
 
 async def test_all_is_forgotten_at_once_when_leaving(catalog, anti_entropy, autojump_clock):
-    """Before the farewell."""
+    """The services are deregistered before the agent leaves."""
     await anti_entropy.register(Register(Service("web", "a")))
     await anti_entropy.register(Register(Service("web", "b")))
     await anti_entropy.clear()

@@ -109,7 +109,7 @@ async def test_without_servers_the_copy_answers_and_says_its_age(cached, servers
 
 
 async def test_what_a_copy_cannot_answer_is_asked(cached, servers, autojump_clock):
-    """Nearness and waiting are the servers' business."""
+    """Sorting by distance and blocking queries need a server."""
     await cached.lookup(Lookup("web", near="n", max_age=60.0))
     await cached.lookup(Lookup("web", node_meta={"a": "b"}, max_age=60.0))
     await cached.lookup(Lookup("web", after=2, max_age=60.0))
@@ -119,7 +119,7 @@ async def test_what_a_copy_cannot_answer_is_asked(cached, servers, autojump_cloc
 
 
 async def test_copies_are_bounded(nursery, servers, autojump_clock):
-    """In number, and by how long nobody asked for them."""
+    """Their number and their idle time are limited."""
     cached = LookupCache(servers, nursery, Random(1), copies_max=20)
     for number in range(30):
         await cached.lookup(Lookup(f"s{number}", max_age=60.0))

@@ -80,16 +80,16 @@ async def test_a_get_tells_how_the_service_fares(checker, server, path, status, 
     assert len(output) < 5000
 
 
-async def test_a_connection_tells_whether_somebody_listens(checker, server, unused_address):
-    """It passes when it opens, and is critical else, whatever is written there."""
+async def test_a_tcp_check_tests_whether_the_port_is_open(checker, server, unused_address):
+    """It passes if the connection opens, and is critical otherwise."""
     assert Status.PASSING is (await checker.probe(TcpCheck(server)))[0]
     assert Status.CRITICAL is (await checker.probe(TcpCheck(unused_address)))[0]
     for impossible in ("nonsense", "no..host:80"):
         assert Status.CRITICAL is (await checker.probe(TcpCheck(impossible)))[0]
 
 
-async def test_urls_that_are_none_are_critical(checker, unused_address):
-    """A check is a poor place to raise."""
+async def test_invalid_urls_are_critical(checker, unused_address):
+    """An invalid URL fails the check instead of raising."""
     for url in ("ftp://x/", "http://", "no-url", f"http://{unused_address}/"):
         assert Status.CRITICAL is (await checker.probe(HttpCheck(url)))[0]
 

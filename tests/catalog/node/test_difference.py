@@ -1,4 +1,4 @@
-"""What the agent writes so that the catalog agrees: checks alone, maintenance, edited tags."""
+"""Tests of the commands that make the catalog agree: separate checks, maintenance, edited tags."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_maintenance_is_a_critical_check(local: LocalState, synced: Registry, wr
 
 
 def test_what_only_the_catalog_has_goes(local: LocalState, synced: Registry, write: Write) -> None:
-    """Checks that somebody else put on this node or its services do not stay."""
+    """Checks that other clients added to this node or its services are removed."""
     write(
         synced,
         RegisterCheck("n1", CheckState("ghost", Status.CRITICAL)),
@@ -107,7 +107,7 @@ def test_a_removed_check_is_written_again(
 def test_a_check_that_changed_hands_is_moved(
     local: LocalState, synced: Registry, write: Write
 ) -> None:
-    """What the catalog has under another owner goes first, so that the id is free."""
+    """The check is first removed from its old owner, so that its ID is free."""
     local.deregister_check("disk")
     local.register_check(TtlCheck(10, id="disk"), "web", now=1.0)
     local.deregister_check("extra")

@@ -1,4 +1,4 @@
-"""From results to state: thresholds, silence, patience."""
+"""Tests of check thresholds, TTL expiry and removal of critical services."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_silence_turns_critical_at_the_ttl_and_not_before() -> None:
 
 
 def test_a_registered_check_has_all_its_ttl() -> None:
-    """A check that begins passing is given a full TTL to say its first word."""
+    """A check that starts as passing has a full TTL until its first report."""
     run = CheckRun.begin("c", TtlCheck(10, status=P), now=7.0)
 
     assert not run.expire(now=16.9)
@@ -114,7 +114,7 @@ def test_probes_do_not_expire() -> None:
     assert not run.expire(now=1e9)
 
 
-def test_patience_runs_while_the_state_is_critical() -> None:
+def test_the_removal_timer_runs_while_the_check_is_critical() -> None:
     """The time runs from the turn to critical (or registration), and any recovery ends it."""
     run = CheckRun.begin("c", TtlCheck(10, deregister_critical_after=60), now=0.0)
     assert run.removes_at == 60.0
@@ -126,7 +126,7 @@ def test_patience_runs_while_the_state_is_critical() -> None:
     assert run.removes_at == 80.0
 
 
-def test_without_a_limit_patience_is_endless() -> None:
+def test_without_a_limit_a_critical_service_stays() -> None:
     """A service is removed only if its check asks for it."""
     assert inf == CheckRun.begin("c", TtlCheck(10), now=0.0).removes_at
 

@@ -73,7 +73,7 @@ def test_keys_that_were_changed_are_used_after_a_restart(config):
 
 
 def test_what_cannot_be_kept_is_not_done(config, monkeypatch):
-    """A key that would be lost at the next start is not obeyed."""
+    """A key change that cannot be saved is refused."""
     ring = load_keyring(config)
 
     def fail(*_, **__):

@@ -1,4 +1,4 @@
-"""The agent's own record, and what the catalog must be told to agree with it."""
+"""Tests of the agent's local state, and of its synchronization with the catalog."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_what_agrees_is_not_written(local: LocalState, synced: Registry) -> None
 
 
 def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Registry, write: Write) -> None:
-    """What only the catalog has goes, what it has otherwise is written again."""
+    """Extra catalog entries are removed, and differing ones are rewritten."""
     write(
         synced,
         RegisterService("n1", Service("web", port=1, checks=WEB.checks)),
@@ -83,7 +83,7 @@ def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Registry, wr
 def test_the_nodes_description_is_the_leaders_business(
     local: LocalState, synced: Registry, write: Write
 ) -> None:
-    """Gossip describes a node through the leader; the agent does not quarrel with it."""
+    """The leader writes it from gossip, and the agent does not overwrite it."""
     write(synced, RegisterNode(Node("n1", "10.0.0.9")), SetNodeHealth("n1", Status.CRITICAL))
 
     assert difference(local, synced.node("n1")) == ()
@@ -112,8 +112,8 @@ def test_services_may_swap_their_checks(local: LocalState, synced: Registry, wri
     assert difference(local, synced.node("n1")) == ()
 
 
-def test_a_service_is_taken_on_and_let_go(local: LocalState) -> None:
-    """What the agent runs is on record until it is let go, checks and all."""
+def test_a_service_is_registered_and_deregistered(local: LocalState) -> None:
+    """The agent keeps a service and its checks until it is deregistered."""
     assert local.services == {"web": WEB}
     assert {one.id: (one.status, one.output) for one in local.states.values()} == {
         "c": (Status.PASSING, "fine")
@@ -150,8 +150,8 @@ def test_what_is_not_registered_is_not_taken(local: LocalState) -> None:
         local.deregister("x")
 
 
-def test_silence_and_patience_run_by_the_deadline(local: LocalState) -> None:
-    """The deadline names the next thing to happen: a TTL, then the end of patience."""
+def test_the_deadline_covers_ttl_and_removal(local: LocalState) -> None:
+    """The deadline is first the TTL, then the time of removal."""
     local.register(
         Service("web", checks=[TtlCheck(10, id="c", deregister_critical_after=60)]), now=0.0
     )
@@ -214,7 +214,7 @@ def test_one_pass_makes_the_catalog_agree(
 
 
 def test_a_check_alone_goes_with_its_service(local: LocalState) -> None:
-    """And with it its maintenance."""
+    """The service's maintenance check is removed too."""
     local.register_check(TtlCheck(5, id="extra"), "web", now=0.0)
     local.maintain("web", "why")
     local.deregister("web")

@@ -1,4 +1,4 @@
-"""What agents say of themselves by gossip."""
+"""Tests of the metadata that agents publish by gossip."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from catalog.values.model import Node, Role
         AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "nonce", "digest", True),
     ],
 )
-def test_what_is_said_is_heard(metadata):
+def test_metadata_round_trips(metadata):
     """Reading inverts writing, and the user's keys never clash with ours."""
     assert metadata == AgentMetadata.from_meta(metadata.to_meta())
 

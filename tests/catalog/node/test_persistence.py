@@ -1,4 +1,4 @@
-"""What is registered with an agent, on its disk."""
+"""Tests of the files with an agent's registrations."""
 
 from __future__ import annotations
 

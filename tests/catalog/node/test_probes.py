@@ -56,7 +56,7 @@ async def test_a_scripts_exit_code_is_the_state(checker, text, status, says):
 
 
 async def test_a_script_that_takes_too_long_is_killed(checker):
-    """And so is one that does not exist, or one where none may run, critical."""
+    """A missing script, or one on an agent without scripts, is critical too."""
     with trio.fail_after(20):
         slow = ScriptCheck(program("import time; time.sleep(60)"), timeout=0.3)
         found, output = await checker.probe(slow)
@@ -154,7 +154,7 @@ async def test_grpc_is_asked_by_its_health_protocol(checker, nursery, body, stat
 
 
 async def test_grpc_without_a_server_is_critical(checker, unused_address):
-    """In words."""
+    """The output explains the error."""
     found, output = await checker.probe(GrpcCheck(unused_address))
 
     assert Status.CRITICAL is found

@@ -35,7 +35,7 @@ async def test_a_restart_keeps_services_passing_and_locks_held(agents):
 
 
 async def test_a_node_may_start_in_maintenance_mode(agents):
-    """Its services are not used from the beginning, until somebody ends the maintenance."""
+    """Its services are not used until an operator ends the maintenance."""
     agent = await agents.start("s", server=True, bootstrap_expect=1, maintenance="new disks")
     await agent.register(Service("web"))
     (instance,) = (await agent.lookup("web", healthy=False)).instances

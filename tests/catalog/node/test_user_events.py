@@ -13,8 +13,8 @@ from catalog.requests.user_events import FireEvent
 from rumor.trio.memory import MemoryNetwork
 
 
-async def test_an_agent_that_has_left_tells_nobody() -> None:
-    """It says so as a catalog does, and not as gossip does."""
+async def test_an_agent_that_has_left_fires_no_event() -> None:
+    """It raises the catalog's error, not gossip's."""
     async with rumor.open_agent("a", open_port=MemoryNetwork().open_port) as gossip:
         await gossip.leave()
 

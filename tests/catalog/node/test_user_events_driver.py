@@ -18,7 +18,7 @@ async def names(agent, name=""):
 
 
 async def test_an_event_reaches_those_it_is_meant_for(agents, eventually):
-    """By node, by service and tag; whoever comes later gets what is still known."""
+    """Filters select by node, service and tag; late joiners get the retained events."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     second = await agents.start("c1", join=[first.address])
     await second.register(Service("web", tags=["blue"]))
@@ -47,8 +47,8 @@ async def test_an_event_reaches_those_it_is_meant_for(agents, eventually):
     await eventually(has_caught_up)
 
 
-async def test_whoever_waits_for_an_event_is_woken(agents):
-    """By the next one, and else when the time is up."""
+async def test_a_blocking_query_for_events_is_woken(agents):
+    """It returns at the next event or at its timeout."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     none = await agent.ask(Events(after=0, wait=0.05))
     with trio.fail_after(PATIENCE):
@@ -74,8 +74,8 @@ async def test_few_events_are_remembered_and_big_ones_refused(agents):
         await agent.ask(FireEvent("big", bytes(600)))
 
 
-async def test_nodes_are_placed(agents, eventually):
-    """By their agents, through the leader, once they have measured anything."""
+async def test_nodes_get_coordinates(agents, eventually):
+    """Agents send their coordinates through the leader after a measurement."""
     first = await agents.start("s1", server=True, bootstrap_expect=1, coordinate_interval=0.3)
     second = await agents.start("c1", join=[first.address], coordinate_interval=0.3)
 

@@ -272,8 +272,8 @@ def test_nonsense_from_the_wire_is_refused():
         loads(dumps(Get("k")), Lookup)
 
 
-def test_whoever_waits_for_another_service_is_not_given_up():
-    """As long as it asked for; without one to compare the answer is there at once."""
+def test_a_blocking_query_for_a_local_service_gets_its_full_wait():
+    """Its timeout includes the requested wait; without a comparison it returns at once."""
     assert 60.0 == LocalService("web", WEB, wait=60.0).patience
     assert 0.0 == LocalService("web", wait=60.0).patience
 

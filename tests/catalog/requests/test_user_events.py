@@ -13,7 +13,7 @@ ID = "00000000-0000-0007-0000-000000000002"
 
 
 def test_an_event_arrives_as_it_left():
-    """Its name and clock travel beside the payload."""
+    """Gossip carries its name and clock outside the payload."""
     event = Event(ID, "deploy", b"\0", "n", "web", "blue", 7)
 
     assert event == Event.from_payload("deploy", event.to_payload(), 7)
@@ -36,13 +36,13 @@ def test_nonsense_is_refused_where_it_is_made(nonsense):
 
 
 @given(st.binary() | st.just(Event(ID, "a", b"", "(", "", "", 0).to_payload()))
-def test_what_is_no_event_is_refused(payload):
-    """With one error, whatever it is: any member may send it."""
+def test_an_invalid_event_is_refused(payload):
+    """Any member can send it, so all invalid data raises the same error."""
     with pytest.raises(ProtocolError):
         Event.from_payload("deploy", payload, 0)
 
 
-def test_whoever_waits_for_events_is_not_given_up():
-    """As long as it asked for; a list alone is there at once."""
+def test_a_blocking_query_for_events_gets_its_full_wait():
+    """Its timeout includes the requested wait; a plain list returns at once."""
     assert 60.0 == Events(after=3, wait=60.0).patience
     assert 0.0 == Events(wait=60.0).patience

@@ -26,7 +26,7 @@ NOTHING: Reply[KeyValue | None] = Reply(None, 1)
 
 
 def found(key: str) -> Reply[KeyValue | None]:
-    """What is answered to a question for a key."""
+    """Return the reply to a request for a key."""
     return Reply(KeyValue(key, b"value"), 2)
 
 
@@ -69,7 +69,7 @@ async def handler():
 
 @pytest.fixture
 async def address(handler, nursery):
-    """Where an agent with that handler listens."""
+    """The address of an agent with that handler."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     served = Serving(cluster="c", name="a")
     nursery.start_soon(served.run, listener, handler)
@@ -126,8 +126,8 @@ async def test_many_calls_share_a_connection(handler, address):
         assert 1 == len(connections._open)
 
 
-async def test_who_passes_an_answer_on_does_not_read_it(address, nursery):
-    """Its bytes go through as they came; who asked reads them, and sees what is wrong with them."""
+async def test_a_forwarded_answer_is_not_decoded(address, nursery):
+    """The bytes pass through unchanged, and only the original caller decodes them."""
     unreadable = Packed(b"of another version", Get.RESULT)
     async with open_connections(cluster="c", name="b") as connections:
 
@@ -161,7 +161,7 @@ async def test_errors_arrive_as_what_they_were(handler, address, caplog):
 
 
 async def test_a_caller_who_gives_up_stops_the_work(handler, address):
-    """The other end is told; the connection stays."""
+    """The other end receives a cancellation, and the connection stays open."""
     async with open_connections(cluster="c", name="b") as connections:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(connections.call, address, Get("slow"), patience=60))
@@ -187,8 +187,8 @@ async def test_an_agent_that_does_not_answer_is_given_up(handler, address):
         assert before != connections._open
 
 
-async def test_a_broken_connection_is_told_to_all_who_wait(nursery):
-    """Those who waited do not know; those who come then find nobody."""
+async def test_a_broken_connection_fails_all_pending_calls(nursery):
+    """Pending calls have an unknown outcome, and later ones find the agent unreachable."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = listener.socket.getsockname()
 
@@ -220,7 +220,7 @@ async def test_an_old_connection_is_replaced(handler, address, monkeypatch):
 
 
 async def test_clusters_do_not_mix(address):
-    """An agent of another cluster is told so, and so is the caller."""
+    """Both ends learn that the other belongs to another cluster."""
     async with open_connections(cluster="other", name="b") as connections:
         with pytest.raises(NoServers, match="belongs to cluster 'c'"):
             await connections.check(address)
@@ -276,7 +276,7 @@ async def test_hostile_greetings_end_their_own_connection_only(
 async def test_hostile_calls_end_their_own_connection_only(
     handler, address, stranger, caplog, sent
 ):
-    """Whoever has said hello may still send nonsense."""
+    """A caller can still send invalid data after its handshake."""
     await greet(stranger)
     await stranger.send_all(sent)
     await stranger.send_eof()
@@ -287,7 +287,7 @@ async def test_hostile_calls_end_their_own_connection_only(
 
 
 async def test_bad_requests_are_answered_as_such(stranger):
-    """What does not decode, or is no request, fails by itself; the connection goes on."""
+    """An invalid request fails alone, and the connection continues."""
     await greet(stranger)
     await stranger.send_all(encode(Call(1, "Get", False, b"\xff")))
     await stranger.send_all(encode(Call(2, "nonsense", False, b"")))
@@ -328,8 +328,8 @@ async def test_calls_and_connections_are_bounded(handler, address, stranger, mon
 
 
 @pytest.mark.parametrize("held", [Get("held", after=1), Get("held", datacenter="dc2")])
-async def test_those_who_wait_are_counted_apart(handler, address, monkeypatch, held):
-    """For news, or for another data centre; they take no place from others, and have their own."""
+async def test_waiting_requests_are_counted_separately(handler, address, monkeypatch, held):
+    """Blocking queries and WAN requests have a limit of their own."""
     monkeypatch.setattr(serving, "CALLS_MAX", 1)
     monkeypatch.setattr(serving, "WAITING_MAX", 3)
     async with open_connections(cluster="c", name="b") as connections:
@@ -348,7 +348,7 @@ async def test_those_who_wait_are_counted_apart(handler, address, monkeypatch, h
         await wait()  # they have given their places back
 
 
-async def test_those_who_wait_are_bounded_for_all_connections(handler, nursery, monkeypatch):
+async def test_waiting_requests_are_bounded_over_all_connections(handler, nursery, monkeypatch):
     """Else many connections could fill the memory."""
     monkeypatch.setattr(serving, "WAITING_TOTAL_MAX", 1)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")

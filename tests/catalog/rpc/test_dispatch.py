@@ -75,15 +75,15 @@ async def test_a_request_goes_where_its_declaration_says(dispatcher, request_, a
 
 @pytest.mark.parametrize("request_", [Get("k"), Peers(), Info(), Members(), FireEvent("deploy")])
 def test_any_server_of_a_data_centre_can_answer_these(request_):
-    """Its catalog is asked, or all of its agents are told."""
+    """They read its catalog, or concern all its agents."""
     check_forwardable(request_)
 
 
 @pytest.mark.parametrize(
     "request_", [Register(Service("web")), Heartbeat("web"), Leave(), Metrics(), Join("s9", "")]
 )
-def test_what_concerns_one_agent_stays_at_home(request_):
-    """Nor is anybody let into the consensus of another data centre."""
+def test_requests_about_one_agent_are_not_forwarded(request_):
+    """A server cannot join another data centre's Raft cluster either."""
     with pytest.raises(ValueError, match="nothing was done: ask an agent there"):
         check_forwardable(request_)
 

@@ -1,4 +1,4 @@
-"""Errors that travel."""
+"""Tests of errors that are sent between agents."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from catalog.rpc.errors import ConnectionLost, NotLeading, Unreachable, fault_of
     ],
 )
 def test_errors_arrive_as_the_nearest_class(error, arrives):
-    """With the sentence that they left with."""
+    """The message is preserved."""
     found = raised(*fault_of(error))
 
     assert arrives is type(found)

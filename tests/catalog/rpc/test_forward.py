@@ -79,7 +79,7 @@ def remote(connections, *candidates) -> Forwarder:
     ids=["no leader", "overloaded", "superseded"],
 )
 async def test_what_is_safe_to_retry_is_retried(autojump_clock, error):
-    """Until it succeeds."""
+    """The retries continue until one succeeds."""
     assert DONE == await local(Script(error, error, DONE)).ask(WRITE)
 
 
@@ -89,14 +89,14 @@ async def test_what_is_safe_to_retry_is_retried(autojump_clock, error):
     ids=["no leader", "overloaded"],
 )
 async def test_a_request_is_held_for_so_long_and_no_longer(autojump_clock, error, becomes):
-    """Then the caller is told that nothing was written."""
+    """The error then says that nothing was written."""
     begun = trio.current_time()
     with pytest.raises(becomes):
         await local(Script(error)).ask(WRITE)
     assert 7.0 <= trio.current_time() - begun < 8.0
 
 
-async def test_an_unknown_fate_is_told_at_once(autojump_clock):
+async def test_an_unknown_outcome_is_raised_at_once(autojump_clock):
     """A write is not repeated behind the caller's back."""
     replica = Script(quorum.Indeterminate("who knows"), DONE)
     with pytest.raises(Indeterminate, match="who knows"):
@@ -105,7 +105,7 @@ async def test_an_unknown_fate_is_told_at_once(autojump_clock):
 
 
 async def test_a_server_passes_writes_to_the_leader(autojump_clock):
-    """With the word to ask nobody else; a leader that is none any more is asked again later."""
+    """The request is marked as direct, and is retried later if that leader was deposed."""
     connections = Script(NotLeading("not me"), Unreachable("gone"), DONE)
 
     assert DONE == await local(Script(quorum.NotLeader("a")), connections).ask(WRITE)
@@ -119,7 +119,7 @@ async def test_a_leader_lost_on_the_way_leaves_the_fate_unknown(autojump_clock):
         await local(Script(quorum.NotLeader("a")), connections).ask(WRITE)
 
 
-async def test_who_is_asked_directly_asks_nobody(autojump_clock):
+async def test_a_direct_request_is_not_forwarded(autojump_clock):
     """Requests never travel in circles."""
     connections = Script(DONE)
     with pytest.raises(NotLeading):
@@ -142,7 +142,7 @@ async def test_a_server_that_hangs_is_not_waited_for_for_ever(autojump_clock):
         await local(Hanging()).ask(READ)
 
 
-async def test_before_the_founding_the_reason_is_told(autojump_clock):
+async def test_before_the_bootstrap_the_error_gives_the_reason(autojump_clock):
     """It is what an operator has to know."""
     route = local(None, Script(DONE))
     route.problem = "two more servers are waited for"
@@ -180,7 +180,7 @@ async def test_an_error_without_a_leader_says_why_there_is_none(autojump_clock):
 
 
 async def test_a_client_stays_with_the_server_that_answers(autojump_clock):
-    """And looks for another when it does not."""
+    """It switches to another server when that one stops answering."""
     connections = Script(DONE)
     route = remote(connections, A, B)
     for _ in range(5):
@@ -195,7 +195,7 @@ async def test_a_client_stays_with_the_server_that_answers(autojump_clock):
 
 
 async def test_whom_to_ask_is_chosen_anew_after_a_while(autojump_clock):
-    """So servers that were restarted are asked again; a user returns to the agent beside it."""
+    """Restarted servers get their share, and a user returns to its local agent."""
     connections, random = Script(DONE), Random(1)
     route = Forwarder(
         connections,  # type: ignore[arg-type]

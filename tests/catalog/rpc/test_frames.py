@@ -35,7 +35,7 @@ def test_frames_come_out_as_they_went_in(frames, size):
 
 @given(st.binary())
 def test_arbitrary_bytes_give_frames_or_one_error(data):
-    """And memory is bounded by the limit."""
+    """The limit also bounds the memory."""
     reader = FrameReader(frame_bytes_max=64)
     try:
         reader.feed(data)

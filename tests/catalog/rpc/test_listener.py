@@ -33,8 +33,8 @@ async def test_connections_are_sorted_by_their_first_bytes(nursery):
 
 
 @pytest.mark.parametrize("sent", [b"GET / HTTP/1.1\r\n", b"AA", b""])
-async def test_strangers_are_shown_out(nursery, monkeypatch, sent):
-    """Who says nothing, too little or something else is closed, and nobody else minds."""
+async def test_unknown_protocols_are_closed(nursery, monkeypatch, sent):
+    """Silent, incomplete and unknown connections are closed without affecting others."""
     monkeypatch.setattr(door_module, "PEEK_SECONDS_MAX", 0.05)
     async with open_listener(("127.0.0.1", 0), MAGICS) as door:
         nursery.start_soon(door.run)
@@ -65,7 +65,7 @@ async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
         nursery.cancel_scope.cancel()
 
 
-async def test_connections_that_nobody_accepts_are_closed(nursery, monkeypatch):
+async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch):
     """Those of a protocol that does not become ready, and those for which there is no room."""
     monkeypatch.setattr(door_module, "WAITING_MAX", 2)
     monkeypatch.setattr(door_module, "HOLD_SECONDS_MAX", 0.05)
@@ -86,8 +86,8 @@ async def test_connections_that_nobody_accepts_are_closed(nursery, monkeypatch):
         nursery.cancel_scope.cancel()
 
 
-async def test_the_end_of_a_door_ends_its_doorways():
-    """Whoever waits at one is told, and the port is free again."""
+async def test_closing_the_listener_closes_its_protocol_listeners():
+    """Pending accepts raise, and the port is free again."""
     async with open_listener(("127.0.0.1", 0), MAGICS) as door:
         doorway = door.protocol(b"AAA1")
         address = door.address

@@ -1,4 +1,4 @@
-"""Who should be a voter: each rule by itself, then all of them on any cluster."""
+"""Tests of the autopilot's rules, individually and on random clusters."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_removal_of_the_lost_can_be_switched_off_and_bounded():
 
 
 def test_voters_are_bounded():
-    """What comes beyond it stays a learner."""
+    """Further servers stay learners."""
     names = "abcdefghi"
     assert VOTERS_MAX == len(names)
     seen = {**dict.fromkeys(names, WELL), "z": WELL}
@@ -119,7 +119,7 @@ SEEN = st.sampled_from([WELL, YOUNG, ILL, LOST, REPLACED, LEFT, UNKNOWN])
 @settings(max_examples=100)
 @given(st.dictionaries(st.sampled_from("bcdefg"), SEEN), st.data())
 def test_whatever_is_seen_a_majority_that_was_healthy_stays_one(seen, data):
-    """And decisions come to an end: applied one after the other they settle."""
+    """Repeated decisions also reach a fixed point."""
     seen = {**dict.fromkeys("bcdefg", UNKNOWN), **seen, "a": WELL}
     voters = {"a", *data.draw(st.sets(st.sampled_from("bcdefg")))}
     learners = data.draw(st.sets(st.sampled_from("bcdefg"))) - voters
@@ -150,7 +150,7 @@ def test_whatever_is_seen_a_majority_that_was_healthy_stays_one(seen, data):
     ],
 )
 def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):
-    """All three."""
+    """A server is healthy only if all three conditions hold."""
     record = Record()
     record.note({"b": vital}, RULES, now=1.0)
 
@@ -158,7 +158,7 @@ def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):
 
 
 def test_stability_is_counted_from_the_last_break():
-    """One bad moment and it begins anew; who is not looked at is forgotten."""
+    """One unhealthy measurement restarts it, and unmeasured servers are forgotten."""
     record = Record()
     record.note({"b": VITAL}, RULES, now=1.0)
     record.note({"b": VITAL}, RULES, now=5.0)
@@ -172,6 +172,6 @@ def test_stability_is_counted_from_the_last_break():
 
 
 def test_a_server_is_taken_out_of_either_role():
-    """Whether it votes or learns."""
+    """Both voters and learners can be removed."""
     assert members("ac") == without(members("abc"), "b")
     assert members("abc") == without(members("abc", "d"), "d")

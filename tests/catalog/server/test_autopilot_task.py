@@ -27,7 +27,7 @@ async def voters_of(agent: Agent) -> list[str]:
 async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one(
     agents, eventually
 ):
-    """Three founded the cluster and three remain, whoever fails; nothing written is lost."""
+    """The cluster keeps its three voters, and loses no write."""
     servers = await agents.start_three(autopilot=RULES)
     await servers["s1"].put("key", b"before")
     fourth = await agents.start_server("s4", join=[servers["s1"].address], autopilot=RULES)
@@ -96,7 +96,7 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
 
 
 async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventually):
-    """What let it in is forgotten neither by it nor by the others."""
+    """Both the server and the others remember its admission."""
     first = await agents.start_server("s1", bootstrap_expect=1, autopilot=RULES)
     settings = {"join": [first.address], "autopilot": RULES}
     await agents.start_server("s2", **settings)
@@ -183,7 +183,7 @@ async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents
 
 
 async def test_a_failed_server_is_made_to_leave(agents, eventually):
-    """Its vote and its node go, though two remain of three; the living are not made to leave."""
+    """Its vote and node are removed although only two remain; live servers are refused."""
     servers = await agents.start_three(autopilot=RULES)
     client = await agents.start("c1", join=[servers["s1"].address])
     with pytest.raises(ValueError, match="c1 does not know a failed member 's3'; nothing changed"):

@@ -16,7 +16,7 @@ from catalog.values.model import Role
 
 
 def known(founding: Founding, expect: int = 3) -> KnownAgent:
-    """What gossip says of a server that remembers this."""
+    """Return the gossip view of a server with this bootstrap state."""
     metadata = AgentMetadata(
         Role.SERVER,
         "dc1",
@@ -48,7 +48,7 @@ def test_three_servers_found_a_cluster_in_two_rounds():
 
 
 def test_a_single_server_founds_at_once():
-    """With one expected, nobody is waited for."""
+    """With `bootstrap_expect=1` it waits for no other server."""
     (alone,) = fresh("a")
 
     founding, waits = advance(alone, 1, [known(alone, 1)])
@@ -79,8 +79,8 @@ def test_too_few_are_waited_for():
         ),
     ],
 )
-def test_what_somebody_must_mend_is_a_problem(others, says):
-    """Nothing is locked then."""
+def test_a_misconfiguration_is_reported_as_a_problem(others, says):
+    """No set is locked then."""
     (a,) = fresh("a")
 
     founding, waits = advance(a, 3, [known(a), *others])
@@ -109,8 +109,8 @@ def test_a_founded_cluster_is_joined_not_doubled():
         assert (True, ()) == (waits.problem, waits.servers)
 
 
-def test_who_was_let_in_takes_part():
-    """With the digest of the founders, and for good."""
+def test_an_admitted_server_takes_part():
+    """It keeps the founders' digest permanently."""
     (d,) = fresh("d")
     member = evolve(d, admission=Admission("d1ge57", 3), agreed=True)
 
@@ -119,7 +119,7 @@ def test_who_was_let_in_takes_part():
     assert member == Founding.from_bytes(member.to_bytes())
 
 
-def test_who_founds_nothing_is_not_counted():
+def test_a_server_that_only_joins_is_not_counted():
     """A server that only wants to join waits, and the founders do without it."""
     a, b = fresh("a", "b")
 
@@ -132,7 +132,7 @@ def test_who_founds_nothing_is_not_counted():
 
 
 def test_a_lock_is_for_ever():
-    """Whoever comes later, the set stays, and one that was not in it is no witness."""
+    """Later servers neither change the locked set nor confirm it."""
     a, b, c, d = fresh("a", "b", "c", "d")
     locked, _ = advance(a, 3, [known(a), known(b), known(c)])
     other, _ = advance(d, 3, [known(b), known(c), known(d)])
@@ -145,7 +145,7 @@ def test_a_lock_is_for_ever():
 
 
 def test_one_witness_is_enough():
-    """Who was away when all had locked learns it from one that saw it."""
+    """A founder that missed the agreement learns of it from any other founder."""
     servers = fresh("a", "b", "c")
     seen = [known(one) for one in servers]
     a, b, _ = (advance(one, 3, seen)[0] for one in servers)

@@ -19,7 +19,7 @@ def config(tmp_path) -> AgentConfig:
 
 
 async def test_a_nonce_is_drawn_once_and_kept(config):
-    """It is on the disk before anybody hears of it."""
+    """The nonce is durable before it is published."""
     async with open_data_directory(config) as home:
         first = home.founding
         assert first.me.nonce.encode() in (config.data_dir / "bootstrap.json").read_bytes()
@@ -30,7 +30,7 @@ async def test_a_nonce_is_drawn_once_and_kept(config):
 
 
 async def test_what_is_remembered_is_there_after_a_restart(config):
-    """And decides where the log is kept."""
+    """The saved state also decides where the log is kept."""
     async with open_data_directory(config) as home:
         founding = evolve(home.founding, founders=[home.founding.me], agreed=True)
         await home.remember(founding)

@@ -1,4 +1,4 @@
-"""What the leader does for all: sessions end, snapshots are saved and restored."""
+"""Tests of session expiry, and of saving and restoring snapshots, in a cluster."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ async def holder(agent):
     return found.session
 
 
-async def test_a_session_ends_when_nobody_renews_it(agents, eventually):
-    """Not before its TTL; renewed at whatever agent it lasts, over a change of leaders too."""
+async def test_a_session_ends_without_renewals(agents, eventually):
+    """It lasts for its TTL, and renewals work at any agent and across leader changes."""
     servers = await agents.start_three()
     leader = await servers["s1"].wait_leader()
     client = await agents.start("c1", join=[servers["s2"].address])
@@ -53,7 +53,7 @@ async def test_a_session_ends_when_nobody_renews_it(agents, eventually):
 
 
 async def test_a_session_without_ttl_lasts(agents):
-    """And renewing it is no error; renewing one that never was says so."""
+    """Renewing it succeeds, and renewing an unknown session reports that."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     await agent.register(Service("web"))
     session = await held(agent, ttl=None)

@@ -78,7 +78,7 @@ def test_many_at_once_stay_in_use_and_the_answers_say_so(cluster):
 
 
 def test_a_frozen_cluster_costs_no_log_entries(cluster):
-    """What is kept is written once."""
+    """Each kept node is written once."""
     cluster.fail(*NAMES[:6])
     assert 10 == cluster.in_use
 
@@ -87,7 +87,7 @@ def test_a_frozen_cluster_costs_no_log_entries(cluster):
 
 
 def test_evictions_go_on_when_the_incident_is_over(cluster):
-    """Who came back is well again, who did not is evicted then."""
+    """Recovered nodes pass again, and the others are evicted."""
     cluster.fail(*NAMES[:6])
     cluster.health |= dict.fromkeys(NAMES[:2], MemberHealth.ALIVE)
     cluster.reconcile(seconds=300)
@@ -102,8 +102,8 @@ def test_evictions_go_on_when_the_incident_is_over(cluster):
     assert not cluster.registry.lookup("web", healthy=False).frozen
 
 
-def test_who_leaves_goes_and_who_is_forgotten_stays(cluster):
-    """An operator ends an incident by having the dead leave."""
+def test_left_nodes_are_removed_and_reaped_nodes_stay(cluster):
+    """An operator ends an incident by forcing the failed nodes to leave."""
     cluster.fail(*NAMES[:6])
     del cluster.health["n0"]
     cluster.reconcile()
@@ -164,7 +164,7 @@ STEPS = st.lists(
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=STEPS)
 def test_whatever_happens_the_kept_are_failed_and_only_while_frozen(write, steps):
-    """And a second look at the same moment writes nothing."""
+    """A second pass at the same time writes nothing."""
     cluster = Cluster(Registry(), write)
     for name, health, seconds in steps:
         cluster.health[name] = health

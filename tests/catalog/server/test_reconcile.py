@@ -101,7 +101,7 @@ def test_a_member_that_left_goes_with_its_services(settled: Registry, write: Wri
 
 
 def test_a_reaped_member_goes(settled: Registry) -> None:
-    """What gossip knows no more, and once knew, is deregistered."""
+    """A node that gossip has reaped is deregistered."""
     assert (DeregisterNode("n1"),) == do(settled, LEADER)
 
 
@@ -123,7 +123,7 @@ def test_the_leader_stays_whatever_gossip_says(settled: Registry) -> None:
 
 
 def test_a_member_that_describes_itself_badly_is_refused() -> None:
-    """What a peer says of itself is checked where it enters, one member at a time."""
+    """Each member's metadata is validated separately."""
     with pytest.raises(ValueError, match=r"MemberView\.meta"):
         MemberView("n1", "10.0.0.1", {"k": "x" * 1000})
 
@@ -131,7 +131,7 @@ def test_a_member_that_describes_itself_badly_is_refused() -> None:
 def test_a_server_is_an_instance_of_the_service_of_servers(
     registry: Registry, write: Write
 ) -> None:
-    """Written once, at the port of the server; again when it moved or somebody removed it."""
+    """It is written once with the server's port, and again after a move or a removal."""
     server = MemberView("n1", "10.0.0.2", role=Role.SERVER, port=8300)
     there = RegisterService("n1", Service("consul", port=8300))
     operations = do(registry, server)

@@ -16,7 +16,7 @@ DATA = bytes(range(256)) * (2 * SNAPSHOT_CHUNK_BYTES // 256) + b"rest"
 
 
 async def test_pieces_make_the_whole():
-    """The last one lets it go."""
+    """Reading the last chunk releases the snapshot."""
     shelf = SnapshotDownloads("s1")
     mark = shelf.put(DATA, 7)
     whole = b""
@@ -30,7 +30,7 @@ async def test_pieces_make_the_whole():
 
 
 async def test_few_are_held_and_not_for_long(autojump_clock):
-    """One that nobody fetches makes room after a minute."""
+    """A snapshot that is not downloaded is dropped after a minute."""
     shelf = SnapshotDownloads("s1")
     first = shelf.put(DATA, 1)
     shelf.put(DATA, 2)
@@ -45,7 +45,7 @@ async def test_few_are_held_and_not_for_long(autojump_clock):
 
 @pytest.mark.parametrize("offset", [-1, len(DATA) + 1])
 async def test_nothing_is_read_beyond(offset):
-    """Nor before."""
+    """Offsets outside the snapshot are refused."""
     shelf = SnapshotDownloads("s1")
     mark = shelf.put(DATA, 7)
     with pytest.raises(ValueError, match="ends before"):

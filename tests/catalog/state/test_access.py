@@ -136,7 +136,7 @@ def test_built_in_policies_can_only_be_renamed(change, table):
 
 
 def test_the_anonymous_token_can_have_policies(change, table):
-    """For everybody who presents no token."""
+    """They apply to all callers without a token."""
     change(SetPolicy(POLICY), SetToken(evolve(ANONYMOUS, policies=["ops"])))
 
     assert table.by_secret("anonymous").policies == (POLICY.id,)

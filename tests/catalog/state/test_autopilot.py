@@ -12,8 +12,8 @@ from catalog.values.results import Applied, Refusal
 Write = Callable[..., list[Applied]]
 
 
-def test_rules_are_changed_by_who_has_read_them(registry: Registry, write: Write) -> None:
-    """Or by anybody who does not compare; the index of the first change stays."""
+def test_rules_are_changed_by_compare_and_set(registry: Registry, write: Write) -> None:
+    """A write without `cas` works too, and the create index stays."""
     one, two, three = (Rules(voters_min=number) for number in (1, 2, 3))
     assert registry.rules() is None
 

@@ -34,7 +34,7 @@ def test_the_nearest_come_first() -> None:
 
 
 def test_only_a_change_moves_the_index() -> None:
-    """What is set again is nothing new; what is taken back never was."""
+    """Setting the same value, or a rollback, leaves the index unchanged."""
     table = CoordinateTable()
     table.set(A)
     assert table.commit(3)

@@ -1,4 +1,4 @@
-"""The past: complete after its floor, silent about nothing."""
+"""Tests of the change history, which is complete after its floor."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_changes_come_in_order_and_by_name() -> None:
 
 
 def test_the_oldest_is_forgotten_and_the_floor_says_so() -> None:
-    """Over the limit the oldest goes; who needs it is told, who does not is served."""
+    """Subscribers that need a dropped change get None, and the others are served."""
     history = History(changes_max=2)
     for index in (1, 2, 3):
         history.record("web", change(index))

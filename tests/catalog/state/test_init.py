@@ -1,4 +1,4 @@
-"""The door: answers, snapshots, wake-ups, subscriptions."""
+"""Tests of `Registry`: results, snapshots, notifications and subscriptions."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ def test_every_command_is_answered_with_its_index(registry: Registry, write: Wri
     assert registry.applied == 3
 
 
-def test_a_refused_command_stops_nobody(registry: Registry, write: Write) -> None:
-    """What cannot be done, or is no command at all, is answered; the next entry is applied."""
+def test_a_refused_command_stops_no_server(registry: Registry, write: Write) -> None:
+    """Impossible and invalid commands get a refusal, and the next entry is applied."""
     answers = write(registry, SetCheck("n1", "c", Status.PASSING), b"noise", *UP)
 
     expected = [Refusal.UNKNOWN_NODE, Refusal.MALFORMED, None, None, None]
@@ -111,7 +111,7 @@ def test_drain_names_what_changed_once(registry: Registry, write: Write) -> None
 
 
 def test_a_check_result_concerns_no_list_of_services(registry: Registry, write: Write) -> None:
-    """Who waits for services or nodes to come and go hears nothing of how they fare."""
+    """Check results do not wake blocking queries for the lists of services and nodes."""
     write(registry, *UP)
     registry.drain()
     write(registry, SetCheck("n1", "c", Status.WARNING))

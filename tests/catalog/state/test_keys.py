@@ -94,7 +94,7 @@ def test_a_recursive_deletion_takes_the_prefix(table: KeyTable) -> None:
 
 
 def test_a_deletion_moves_the_index(table: KeyTable) -> None:
-    """Who waits for a key or a prefix sees a deletion, which leaves nothing else to see."""
+    """Blocking queries for the key or a prefix notice the deletion by its index."""
     table.delete(DeleteKey("a/b"))
     table.commit(3, 0)
 
@@ -104,7 +104,7 @@ def test_a_deletion_moves_the_index(table: KeyTable) -> None:
 
 
 def test_an_absent_key_is_not_moved_by_others(table: KeyTable) -> None:
-    """Who waits for a key to appear is not woken by another."""
+    """A blocking query for an absent key is not woken by other keys."""
     assert table.index("later") == 0
     assert table.prefix_index("later") == 0
 
@@ -174,7 +174,7 @@ def test_a_key_that_came_back_has_no_tombstone(table: KeyTable) -> None:
 
 
 def test_what_came_and_went_in_one_entry_leaves_no_tombstone(table: KeyTable) -> None:
-    """Nobody has seen it; but it was touched."""
+    """No reader has seen the key, but it counts as touched."""
     table.put(PutKey("new", b""), 3)
     table.delete(DeleteKey("new"))
 
@@ -210,7 +210,7 @@ def test_lock_indexes_never_come_twice() -> None:
 
 
 @pytest.mark.parametrize("count", [3, 100])
-def test_what_is_taken_back_never_was(count: int) -> None:
+def test_a_rollback_restores_the_table(count: int) -> None:
     """Few keys or many: order, holders and values are as before."""
     table = KeyTable()
     for number in range(count):
@@ -228,7 +228,7 @@ def test_what_is_taken_back_never_was(count: int) -> None:
 
 
 def test_an_update_of_a_prefix_names_each_key_once(table: KeyTable) -> None:
-    """What changed in the order of its last change, and what is gone; or all there is."""
+    """It lists changed and deleted keys in the order of their last change, or all keys."""
     table.put(PutKey("a/c", b"1"), 3)
     table.commit(3, 0)
     table.put(PutKey("a/b", b"9"), 4)

@@ -91,7 +91,7 @@ def test_a_plain_write_leaves_the_holder(held: Registry, write: Write) -> None:
     assert FencingToken("lock", 1, "a") == held.get("lock").token
 
 
-def test_nobody_acquires_before_the_delay_is_over(held: Registry, write: Write) -> None:
+def test_a_lock_cannot_be_acquired_during_its_delay(held: Registry, write: Write) -> None:
     """A holder that was only slow has that long to notice; then the next one gets the lock."""
     write(held, DestroySession("a"), stamp=2000)
     assert held.get("lock").session == ""
@@ -101,7 +101,7 @@ def test_nobody_acquires_before_the_delay_is_over(held: Registry, write: Write) 
 
 
 def test_the_delay_survives_a_snapshot(held: Registry, write: Write) -> None:
-    """It is a part of the state: whoever leads next, and whoever restarts, keeps it."""
+    """The lock-delay is replicated state, so it survives leader changes and restarts."""
     write(held, DestroySession("a"), stamp=2000)
     copy = Registry()
     copy.restore(held.to_bytes())
@@ -113,7 +113,7 @@ def test_the_delay_survives_a_snapshot(held: Registry, write: Write) -> None:
 
 
 def test_without_a_delay_the_lock_is_free_at_once(held: Registry, write: Write) -> None:
-    """Who asked for none gets none."""
+    """A lock-delay of zero frees the lock immediately."""
     write(held, Acquire("other", b"", "b"), DestroySession("b"))
 
     assert refusal(write, held, Acquire("other", b"", "a")) is None
@@ -149,7 +149,7 @@ def test_a_session_ends_with_what_it_stands_on(held: Registry, write: Write, end
 
 
 def test_a_warning_ends_no_session(held: Registry, write: Write) -> None:
-    """Only what is critical does."""
+    """Only a critical check ends a session."""
     write(held, SetNodeHealth("n1", Status.WARNING))
 
     assert held.session("a") is not None
@@ -170,7 +170,7 @@ def test_a_session_needs_its_node_and_its_checks(held: Registry, write: Write) -
     assert refusal(write, held, CreateSession(Session("x", "n1", node_checks=["bad"]))) is None
 
 
-def test_a_deleted_lock_is_nobodys(held: Registry, write: Write) -> None:
+def test_a_deleted_lock_has_no_holder(held: Registry, write: Write) -> None:
     """The session lives on without it, and its end frees nothing that others have."""
     write(held, DeleteKey("lock"), Acquire("lock", b"", "b"), DestroySession("a"))
 

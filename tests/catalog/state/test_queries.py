@@ -76,8 +76,8 @@ def test_a_query_gives_what_it_asks_for(full: Registry, write: Write, service, e
     assert expected == nodes(full, "q") == nodes(full, "id-q")
 
 
-def test_who_asks_may_say_near_whom(full: Registry, write: Write) -> None:
-    """Instead of what the query says."""
+def test_a_request_can_override_near(full: Registry, write: Write) -> None:
+    """The request's `near` replaces that of the query."""
     write(full, query("q", near="n0"))
 
     assert nodes(full, "q", near="n2") == ["n1", "n0"]
@@ -95,8 +95,8 @@ def test_near_may_mean_the_agent_asked_or_who_asks(full: Registry, write: Write)
     assert full.find(ExecuteQuery("r", address="10.9.9.9"))[0].near == ""
 
 
-def test_a_query_runs_where_nobody_knows_it(full: Registry) -> None:
-    """As another data centre sends it."""
+def test_a_query_runs_without_being_stored(full: Registry) -> None:
+    """Another data centre sends the whole query."""
     found, index, topics = full.find(RunQuery(QueryService("web", tags=["green"], near="n0")))
 
     assert ["n1"] == [one.node.name for one in found]
@@ -126,7 +126,7 @@ def test_a_name_belongs_to_one_query(full: Registry, write: Write) -> None:
 
 
 def test_saying_it_again_changes_nothing(full: Registry, write: Write) -> None:
-    """The index stays, and nobody is woken."""
+    """The index stays, and no reader is woken."""
     write(full, query("q"))
     _, index, _ = full.find(Queries())
     full.drain()
@@ -164,7 +164,7 @@ def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
 def test_a_template_that_makes_nonsense_of_a_name_has_no_answer(
     full: Registry, write: Write
 ) -> None:
-    """What it makes is too long for a service's name."""
+    """The filled-in text is too long for a service's name."""
     write(full, query("", id="t", template=Template(), service="${name.full}${name.full}"))
 
     assert nodes(full, "x" * 600) is None

@@ -1,4 +1,4 @@
-"""Questions: what each finds, as of which index, and by what it is woken."""
+"""Tests of reads: their values, indexes and topics."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def full(registry: Registry, write: Write) -> Registry:
     ids=repr,
 )
 def test_a_question_finds_a_value_an_index_and_topics(full, read, expected, index, topics) -> None:
-    """What is not there has an index as well."""
+    """An absent value has an index too."""
     assert (expected, index, tuple(topics)) == full.find(read)
 
 
@@ -96,7 +96,7 @@ def test_a_lookup_chooses(full: Registry, read: Lookup, expected: list[str]) -> 
 
 
 def test_nodes_come_with_their_instances_or_without(full: Registry) -> None:
-    """Without, what runs on them concerns nobody."""
+    """Without instances, changes of services do not affect the result."""
     found, index, topics = full.find(Nodes())
     assert ([1, 2], 6, (("everything", ""),)) == (
         [len(one.instances) for one in found],

@@ -485,8 +485,8 @@ class RegistryMachine(RuleBasedStateMachine):
     ) -> None:
         """Check that an index moves, and readers are woken, when there is news, and then only.
 
-        What has several steps may change a thing there and back, which counts as a change: hence
-        `exact`.
+        A command with several steps may change a value and change it back, which counts as a
+        change. `exact` allows for that.
         """
         topics = self.replicas[2].drain().topics
         touched = set(topics) | {

@@ -1,4 +1,4 @@
-"""Becoming another registry through the log: the same on every replica, and never back in time."""
+"""Tests of restoring a snapshot through the log, identically on every replica."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_everything_is_as_it_was_and_counts_as_written_now(old, new):
     ]
 
 
-def test_indexes_of_states_that_make_no_sense_stop_nobody(old, new):
+def test_invalid_status_indexes_stop_no_server(old, new):
     """All count as changed now, however many the snapshot has."""
     image = Image.from_bytes(old.to_bytes())
     odd = evolve(image, services=evolve(image.services, status_indexes=(1,)))
@@ -125,7 +125,7 @@ def test_a_snapshot_of_a_restored_registry_is_its_own(old, new):
 
 
 def test_tokens_of_before_are_no_newer_than_those_after(old, new):
-    """Whoever held a lock when the registry was replaced is fenced off by the next holder."""
+    """The next holder's token fences off the holder from before the restore."""
     written(new, CreateSession(session("t")), CreateSession(session("u")))
     for _ in range(3):
         written(new, Acquire("lock", b"", session="t"), Release("lock", b"", session="t"))
@@ -171,7 +171,7 @@ def spoilt(chunks):
 
 
 @pytest.mark.parametrize("how", list(spoilt([RestoreChunk("r1", i, b"") for i in range(4)])))
-def test_what_makes_no_snapshot_changes_nothing(old, new, how):
+def test_invalid_chunks_change_nothing(old, new, how):
     """It is refused with a sentence, and the next attempt starts from nothing."""
     chunks = pieces(old.to_bytes())
     before = new.find(Keys())
@@ -184,7 +184,7 @@ def test_what_makes_no_snapshot_changes_nothing(old, new, how):
 
 
 def test_too_much_is_refused(old, new, monkeypatch):
-    """What is gathered has a limit, and is dropped beyond it."""
+    """The collected chunks have a size limit, and are dropped beyond it."""
     monkeypatch.setattr(restoring, "RESTORE_BYTES_MAX", 150)
     answers = written(new, *pieces(old.to_bytes())[:3])
 
@@ -224,8 +224,8 @@ def test_replicas_are_equal_however_the_log_is_cut(data):
     assert one.to_bytes() == two.to_bytes()
 
 
-async def test_whoever_waits_is_woken(old, new):
-    """Also by a registry in which what it waits for is not there."""
+async def test_a_restore_wakes_all_readers(old, new):
+    """Readers wake even if their value is absent from the snapshot."""
     woken = []
 
     async def wait(*topic):

@@ -74,7 +74,7 @@ def test_instances_are_ordered_by_node_and_id(table: ServiceTable) -> None:
 
 
 def test_a_service_needs_its_node() -> None:
-    """Nothing is entered on a node that nobody registered."""
+    """A service on an unknown node is refused."""
     table = ServiceTable()
 
     for reason in (
@@ -178,7 +178,7 @@ def test_a_node_takes_its_services_with_it(table: ServiceTable) -> None:
 
 
 def test_saying_it_again_changes_nothing(table: ServiceTable) -> None:
-    """A write of what is there already moves no index and wakes nobody."""
+    """Writing an unchanged value moves no index and wakes no reader."""
     table.set_node_health("n1", FINE.status, "", 4)
     table.commit(4)
     before = table.image()
@@ -225,7 +225,7 @@ def test_losing_one_of_two_is_no_extinction(table: ServiceTable) -> None:
 
 
 def test_a_renamed_instance_leaves_one_service_for_another(table: ServiceTable) -> None:
-    """Under the same id another name: readers of either name are told."""
+    """Readers of both the old and the new name are notified."""
     before = only(table)
     table.register_service(RegisterService("n1", Service("api", "w")), 4)
     done = table.commit(4)
@@ -259,7 +259,7 @@ def test_what_came_and_went_in_one_entry_never_was(table: ServiceTable) -> None:
 
 
 def test_a_check_from_outside_stays_with_its_service(table: ServiceTable) -> None:
-    """A check that somebody else runs counts, and outlives a new description of the service."""
+    """An external check counts, and survives a new registration of the service."""
     outside = CheckState("x", Status.WARNING, "slow", "probe from abroad")
     assert table.register_check(RegisterCheck("n1", outside, "w"), 4) is None
     table.register_service(RegisterService("n1", Service("web", "w", checks=WEB.checks)), 5)
@@ -273,7 +273,7 @@ def test_a_check_from_outside_stays_with_its_service(table: ServiceTable) -> Non
 
 
 def test_a_check_of_the_node_reaches_every_instance(table: ServiceTable) -> None:
-    """What speaks against a node speaks against all that runs there."""
+    """A failing node check affects all services on the node."""
     full = CheckState("disk", Status.CRITICAL, "full")
     assert table.register_check(RegisterCheck("n1", full), 4) is None
     table.commit(4)
@@ -286,7 +286,7 @@ def test_a_check_of_the_node_reaches_every_instance(table: ServiceTable) -> None
 
 
 def test_a_check_needs_its_service_and_an_id_of_its_own(table: ServiceTable) -> None:
-    """Nothing is attached to what is not there, nor taken from who has it."""
+    """A check of an unknown service, or with an ID in use, is refused."""
     for command, refusal in (
         (RegisterCheck("n1", CheckState("x", Status.PASSING), "gone"), Refusal.UNKNOWN_SERVICE),
         (RegisterCheck("n1", CheckState("c", Status.PASSING)), Refusal.CHECK_TAKEN),
@@ -309,7 +309,7 @@ def test_a_removed_check_comes_back_with_its_service(table: ServiceTable) -> Non
 
 
 def test_each_state_of_checks_has_its_index(table: ServiceTable) -> None:
-    """Who waits for critical checks is not woken by those that go from passing to warning."""
+    """A query for critical checks is not woken by a change from passing to warning."""
     table.set_check("n1", "c", Status.PASSING, "", 4)
     table.commit(4)
     table.set_check("n1", "c", Status.WARNING, "", 5)
@@ -356,7 +356,7 @@ def test_a_comparison_that_fails_changes_nothing(table: ServiceTable) -> None:
     assert table.register_service(RegisterService("n1", Service("web", "w"), cas=3), 4) is None
 
 
-def test_what_is_taken_back_never_was(table: ServiceTable) -> None:
+def test_a_rollback_restores_the_table(table: ServiceTable) -> None:
     """A node with all that it had comes back, and what was new is gone."""
     table.register_check(RegisterCheck("n1", CheckState("disk", Status.PASSING)), 4)
     table.commit(4)
@@ -376,7 +376,7 @@ def test_what_is_taken_back_never_was(table: ServiceTable) -> None:
 
 
 def test_checks_that_are_lost_are_named(table: ServiceTable) -> None:
-    """Sessions stand on checks: they must hear of those that turned critical or went."""
+    """Sessions depend on checks, so critical and removed checks are reported."""
     table.set_check("n1", "c", Status.PASSING, "", 4)
     table.commit(4)
     table.set_check("n1", "c", Status.WARNING, "", 5)

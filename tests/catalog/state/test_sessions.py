@@ -28,7 +28,7 @@ def test_sessions_are_found_by_node_and_check(table: SessionTable) -> None:
 
 
 def test_each_node_has_its_index(table: SessionTable) -> None:
-    """Who waits for the sessions of one node is not woken by those of another."""
+    """A query for one node's sessions is not woken by those of another."""
     assert (2, 3, 3) == (table.node_index("n1"), table.node_index("n2"), table.index)
     assert table.get("a").create_index == 1 == table.session_index("a")
 
@@ -45,7 +45,7 @@ def test_removing_nothing_changes_nothing(table: SessionTable) -> None:
     assert table.index == 3
 
 
-def test_what_is_taken_back_never_was(table: SessionTable) -> None:
+def test_a_rollback_restores_the_table(table: SessionTable) -> None:
     """A session that ended is back, with what it stands on; a new one is gone."""
     before = table.image()
     table.remove("a")

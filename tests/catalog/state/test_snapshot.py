@@ -69,7 +69,7 @@ def test_rows_are_joined_again() -> None:
     [b"", b"catalog/1\n" + IMAGE.to_bytes()[10:], IMAGE.to_bytes()[:-1], IMAGE.to_bytes() + b"\0"],
     ids=["empty", "other version", "torn", "too long"],
 )
-def test_what_is_no_image_is_refused(snapshot: bytes) -> None:
+def test_an_invalid_snapshot_is_refused(snapshot: bytes) -> None:
     """A snapshot of another format, or a damaged one, is not half read."""
     with pytest.raises(ProtocolError):
         Image.from_bytes(snapshot)

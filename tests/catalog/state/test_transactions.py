@@ -91,7 +91,7 @@ def test_all_steps_are_one_entry(full: Registry, write: Write) -> None:
 
 
 def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Write) -> None:
-    """Whatever was done in whatever table is taken back, and nobody is woken."""
+    """All tables are rolled back, and no reader is woken."""
     before = full.to_bytes()
     (answer,) = write(
         full,
@@ -124,7 +124,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
 
 
 def test_a_lock_passes_on_within_a_transaction(full: Registry, write: Write) -> None:
-    """Who ends a session with no delay may take its lock in the same breath; tokens differ."""
+    """One transaction can end a session without a delay and acquire its lock."""
     write(full, CreateSession(Session("t", "n1", lock_delay=0)), Acquire("k", b"", "t"))
     (answer,) = write(
         full, Transaction([DestroySession("t"), DeleteKey("k"), Acquire("k", b"", "s")])

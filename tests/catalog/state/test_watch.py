@@ -1,4 +1,4 @@
-"""Bells: who waits is woken by what it waits for, and by nothing else."""
+"""Tests of notifications: a reader is woken only by its own topics."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ async def woken(nursery: trio.Nursery, watched: WatchedRegistry, *topics: Topic)
 
 
 async def test_a_key_wakes_itself_and_its_prefixes(watched, write, nursery) -> None:
-    """And nobody who waits for another key, or for another prefix."""
+    """Readers of other keys and prefixes are not woken."""
     topics = [("key", "a/b"), ("key", "a"), ("key", "a/bc")]
     topics += [("prefix", ""), ("prefix", "a/"), ("prefix", "a/b"), ("prefix", "a/bc")]
     found = await woken(nursery, watched, *topics)
@@ -70,8 +70,8 @@ async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> 
     assert not watched._callbacks
 
 
-async def test_a_restored_snapshot_wakes_everybody(watched, write, nursery) -> None:
-    """What they wait for may have come, gone or gone back."""
+async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) -> None:
+    """Any value may have changed."""
     found = await woken(nursery, watched, ("key", "a"), ("prefix", "b"), ("nodes", ""))
     watched.restore(WatchedRegistry().to_bytes())
     await wait_all_tasks_blocked()
@@ -101,8 +101,8 @@ async def test_ten_thousand_who_wait_for_other_things_sleep_on(watched, write, n
     nursery.cancel_scope.cancel()
 
 
-async def test_who_gives_up_leaves_nothing(watched) -> None:
-    """Bells of those who stopped waiting must not pile up."""
+async def test_a_cancelled_reader_leaves_nothing_behind(watched) -> None:
+    """Callbacks of cancelled readers must not accumulate."""
     with trio.move_on_after(0):
         await watched.wait_change(("key", "a"), ("prefix", "b"))
 

@@ -19,7 +19,7 @@ from catalog.values.autopilot import Rules
     ],
 )
 def test_rules_that_make_no_sense_are_named(nonsense):
-    """When they are made."""
+    """The constructor's error names the field."""
     with pytest.raises((TypeError, ValueError), match=next(iter(nonsense))):
         Rules(**nonsense)
 

@@ -1,4 +1,4 @@
-"""What commands refuse to say."""
+"""Tests of the validation of commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What constructors refuse, and how they say so."""
+"""Tests of the limits of values, and of their error messages."""
 
 from __future__ import annotations
 

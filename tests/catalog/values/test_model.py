@@ -1,4 +1,4 @@
-"""What the values say of themselves."""
+"""Tests of the derived properties of the catalog's values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From the pool of one data centre to that of all."""
+"""Tests of the bridge from the LAN pool to the WAN pool."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def pool(**healths) -> dict[str, WanMember]:
 
 
 def test_servers_that_the_pool_lacks_are_met():
-    """Those that it has are not, nor client agents, nor servers that meet nobody elsewhere."""
+    """Existing members, client agents and servers without `bind_wan` are skipped."""
     meet = Steps(meet=(("10.0.0.1", 8302),))
 
     assert meet == bridge([neighbour()], {})
@@ -39,7 +39,7 @@ def test_servers_that_the_pool_lacks_are_met():
     assert Steps() == bridge([neighbour(health=FAILED)], {})
 
 
-def test_who_has_left_here_is_not_waited_for_there():
+def test_a_server_that_left_the_lan_is_removed_from_the_wan():
     """One that only failed may come back."""
     assert Steps(dismiss=("s.a",)) == bridge([neighbour(health=LEFT)], pool(s=FAILED))
     assert Steps() == bridge([neighbour(health=LEFT)], pool(s=LEFT))
@@ -47,8 +47,8 @@ def test_who_has_left_here_is_not_waited_for_there():
     assert Steps() == bridge([neighbour(health=FAILED)], pool(s=FAILED))
 
 
-def test_an_address_that_is_none_harms_nobody_else():
-    """It came from a stranger, by gossip."""
+def test_an_invalid_address_affects_no_other_server():
+    """The address comes from untrusted gossip."""
     strange = neighbour("t", wan="nonsense")
 
     assert Steps(meet=(("10.0.0.1", 8302),)) == bridge([strange, neighbour()], {})

@@ -25,7 +25,7 @@ ALIVE, FAILED, LEFT = MemberHealth.ALIVE, MemberHealth.FAILED, MemberHealth.LEFT
 
 
 def settings(datacenter: str, *others: Agent, **more: Any) -> dict[str, Any]:
-    """What a server needs to meet those of other data centres."""
+    """Return a server's settings for joining the WAN pool."""
     return {
         "datacenter": datacenter,
         "bind_wan": "127.0.0.1:0",
@@ -71,7 +71,7 @@ def crash(agents, eventually) -> Callable[[str], Awaitable[None]]:
 
 @pytest.fixture
 async def pair(agents, until) -> tuple[Agent, Agent]:
-    """A server of data centre a, and one of b that was told of it."""
+    """One server each in data centres a and b, joined over the WAN."""
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
     two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one))
     for agent in (one, two):
@@ -82,7 +82,7 @@ async def pair(agents, until) -> tuple[Agent, Agent]:
 
 
 async def test_each_catalog_is_reached_from_everywhere_and_is_its_own(agents, pair):
-    """Writes, reads, members and events; by a client agent, and by a user beside it."""
+    """Writes, reads, members and events work from a client agent and from its users."""
     one, two = pair
     client = await agents.start("c1", datacenter="a", join=[one.address])
     await two.register(Service("web", port=80))
@@ -192,7 +192,7 @@ async def test_others_that_cannot_be_reached_hold_up_nothing_here(agents, unused
 
 
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
-    """Who is told to join one by its local address learns what is wrong."""
+    """Joining another data centre by its LAN address gives an explanatory error."""
     one, two = pair
     says = "belongs to data centre 'a', this one to 'b': servers of several meet by retry_join_wan"
     with pytest.raises(StartError, match=says):

@@ -149,7 +149,7 @@ async def test_the_servers_of_all_data_centres_are_listed_by_http(web):
 
 
 async def test_an_unknown_data_centre_is_an_error_in_consuls_words(web):
-    """What we know besides is in a header."""
+    """The details are in a header."""
     for path in ("kv/a", "catalog/services", "status/leader", "query"):
         answer = await web.get(path, params={"dc": "nowhere"})
         assert (500, "No path to datacenter") == (answer.status_code, answer.text)
@@ -223,7 +223,7 @@ async def test_the_command_asks_any_data_centre(run, home):
 
 
 async def test_what_cannot_be_asked_elsewhere_is_refused_in_one_line(run):
-    """An unknown data centre, one agent's own business, the living."""
+    """This covers unknown data centres, agent-local requests, and force-leave of a live server."""
     for line, says in (
         ("kv get a --dc nowhere", "no data centre 'nowhere' is known"),
         ("services --dc away register web", "concerns one agent"),

@@ -110,8 +110,8 @@ def test_the_nearest_are_asked_first_then_those_listed(failover, expected):
     assert expected == candidates(failover, KNOWN, "home")
 
 
-async def test_what_is_here_is_given_and_nobody_else_is_asked():
-    """With the name of this data centre."""
+async def test_local_instances_cause_no_failover():
+    """The result names the local data centre."""
     world = World(Failover(9), {"home": instances("home", 1, 2)})
 
     result = (await world.execute()).value
@@ -121,7 +121,7 @@ async def test_what_is_here_is_given_and_nobody_else_is_asked():
 
 
 async def test_the_first_data_centre_that_has_an_instance_answers():
-    """Its age is the answer's; the index is ours: whoever waits, waits for instances here."""
+    """The age is the remote one, and the index is local, for blocking queries."""
     there = instances("far", 5)
     world = World(Failover(9), {"home": (), "near": (), "far": there})
 
@@ -137,7 +137,7 @@ async def test_the_first_data_centre_that_has_an_instance_answers():
 
 @pytest.mark.parametrize("trouble", [NoPath("cut"), 60.0], ids=["no path", "no answer"])
 async def test_a_data_centre_that_does_not_answer_is_passed_over(trouble, autojump_clock):
-    """Soon: whoever asks by DNS waits for some seconds only."""
+    """The timeout is short, because DNS clients wait only a few seconds."""
     world = World(Failover(9), {"home": (), "near": trouble, "far": instances("far", 5)})
 
     result = (await world.execute()).value
@@ -146,7 +146,7 @@ async def test_a_data_centre_that_does_not_answer_is_passed_over(trouble, autoju
     assert trio.current_time() <= TRY_SECONDS_MAX
 
 
-async def test_where_nobody_has_an_instance_the_answer_is_empty_and_ours():
+async def test_without_any_instance_the_result_is_empty_and_local():
     """It says how many were asked."""
     world = World(Failover(9), {"home": (), "near": (), "far": ()})
 
@@ -155,8 +155,8 @@ async def test_where_nobody_has_an_instance_the_answer_is_empty_and_ours():
     assert ("home", 2, ()) == (result.datacenter, result.failovers, result.instances)
 
 
-async def test_where_nobody_knows_the_others_the_answer_is_ours():
-    """Empty, and no error: that is what there is here."""
+async def test_without_a_list_of_data_centres_the_result_is_local():
+    """The result is empty, and not an error."""
     world = World(Failover(9), {"home": ()}, lost=True)
 
     result = (await world.execute()).value

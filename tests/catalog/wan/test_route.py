@@ -93,7 +93,7 @@ async def test_a_data_centre_whose_servers_failed_is_tried_once(autojump_clock):
 
 
 async def test_a_link_that_is_cut_is_tried_for_a_while(autojump_clock):
-    """As long as gossip holds the servers there to be alive."""
+    """The retries continue while gossip lists the remote servers as alive."""
     script = Script(answers=dict.fromkeys(["near.b", "far.b"], Unreachable("no answer")))
     begun = trio.current_time()
     with pytest.raises(NoPath, match="'b' was reached: the link may be cut; nothing was written"):
@@ -126,7 +126,7 @@ async def test_a_server_without_a_leader_is_the_last_to_be_asked_again(autojump_
 
 
 async def test_what_concerns_one_agent_is_refused_here(autojump_clock):
-    """Nobody is asked."""
+    """No request is sent."""
     script = Script()
     request = Register(Service("web"), datacenter="b")
     for way in (abroad(script), neighbours(script, agent("s"))):
@@ -157,8 +157,8 @@ async def test_a_client_agent_asks_a_server_that_meets_others(autojump_clock):
     assert ["s2"] * 5 == script.asked
 
 
-async def test_a_data_centre_that_meets_nobody_says_so(autojump_clock):
-    """At once; asked for all data centres it names itself, with its servers."""
+async def test_a_data_centre_without_a_wan_pool_says_so(autojump_clock):
+    """It fails at once, and lists only itself as a data centre."""
     script = Script()
     way = neighbours(script, agent("s1", wan=""), agent("c1", role=Role.CLIENT, wan=""))
     with pytest.raises(NoPath, match="data centre 'a' is alone: none of its servers has bind_wan"):
@@ -170,6 +170,6 @@ async def test_a_data_centre_that_meets_nobody_says_so(autojump_clock):
 
 
 async def test_a_client_agent_that_knows_no_server_waits_for_one(autojump_clock):
-    """As with any other request."""
+    """It holds the request like any other."""
     with pytest.raises(NoServers, match="no server is known"):
         await neighbours(Script()).ask(READ)

@@ -1,4 +1,4 @@
-"""Who is where, as one server sees it."""
+"""Tests of one server's view of the WAN pool."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ def seen(name, health=ALIVE, distance=None) -> WanMember:
 
 
 def names(servers) -> list[str]:
-    """What they are called."""
+    """Return the servers' names."""
     return [one.name for one in servers]
 
 
 def test_those_that_are_well_and_near_are_asked_first():
-    """Then those not measured yet, then suspects; the failed only if there is nobody else."""
+    """Unmeasured and suspected servers follow; failed ones are the last resort."""
     there = [
         seen("lost.b", FAILED, 0.001),
         seen("doubtful.b", SUSPECT, 0.001),
@@ -69,7 +69,7 @@ def test_data_centres_are_sorted_by_their_median_distance():
 
 
 def test_a_server_is_shown_with_its_place():
-    """As a member, with its coordinate if that is known."""
+    """It is listed as a member, with its coordinate if that is known."""
     near = WanMember("s.b", "b", ("10.0.0.1", 8302), ALIVE, 0.1, ORIGIN)
 
     shown = near.to_server()

@@ -38,7 +38,7 @@ from quorum.trio.loop import Loop
 
 
 async def outcome_of(ask, *arguments):
-    """What a request comes to: its result, or its error as a value."""
+    """Return a request's result, or its error as a value."""
     try:
         return await ask(*arguments)
     except Exception as error:  # noqa: BLE001 - compared by the caller
@@ -120,7 +120,7 @@ async def test_a_long_run_is_applied_in_slices(autojump_clock, cluster):
 
 
 async def test_few_big_entries_are_applied_at_a_time(autojump_clock, cluster):
-    """Others run in between: a server that catches up is not silent until it has."""
+    """Other tasks run between slices, so a server that catches up keeps answering."""
     runs = []
     await cluster.start()
     leader = await cluster.leader()
@@ -140,7 +140,7 @@ async def test_few_big_entries_are_applied_at_a_time(autojump_clock, cluster):
 
 
 async def test_a_follower_says_who_leads(autojump_clock, cluster):
-    """Nothing was written; the caller goes on there."""
+    """Nothing was written, and the caller can retry at the leader."""
     await cluster.start()
     leader = await cluster.leader()
     with pytest.raises(NotLeader) as refusal:
@@ -273,7 +273,7 @@ async def test_too_many_uncommitted_bytes_are_refused(autojump_clock, cluster):
 
 
 async def test_a_server_that_stops_settles_all_requests(autojump_clock, cluster):
-    """In the log: Indeterminate. Asked later: Stopped."""
+    """Appended requests raise `Indeterminate`, and later ones raise `Stopped`."""
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
@@ -385,7 +385,7 @@ async def test_a_read_under_a_lease_costs_no_message(autojump_clock, cluster):
 
 
 async def test_a_read_of_bounded_age_needs_no_message(autojump_clock, cluster):
-    """Where a reader was answered lately, the next one gets the same without a message."""
+    """A recent confirmed read serves the next one without a message."""
     await cluster.start()
     leader = await cluster.leader()
     follower = cluster.followers(leader)[0]
@@ -421,7 +421,7 @@ async def test_wait_applied_returns_when_the_machine_is_there(autojump_clock, cl
 
 
 async def test_a_cancelled_wait_for_an_index_leaves_nothing_behind(autojump_clock, cluster):
-    """However often a caller tries again; the others wait on."""
+    """Repeated cancellations leak nothing, and the other callers keep waiting."""
     await cluster.start()
     leader = await cluster.leader()
     async with trio.open_nursery() as nursery:
@@ -504,7 +504,7 @@ async def test_a_change_from_a_stale_view_is_refused(autojump_clock, cluster):
 
 
 async def test_members_come_and_go_by_name(autojump_clock, cluster):
-    """A new one votes by itself when it has caught up; what makes no sense changes nothing."""
+    """A new server is promoted when it has caught up; invalid requests change nothing."""
     await cluster.start()
     leader = await cluster.leader()
     await leader.propose(b"before")
@@ -524,7 +524,7 @@ async def test_members_come_and_go_by_name(autojump_clock, cluster):
 
 
 async def test_the_only_voter_is_not_removed(autojump_clock, cluster):
-    """A cluster has at least one; nor is there anybody to hand leadership to."""
+    """A cluster needs one voter, and there is no target for a leadership transfer."""
     cluster.members = Members(voters=("ann",))
     await cluster.start("ann")
     leader = await cluster.leader()
@@ -601,7 +601,7 @@ async def test_a_machine_that_breaks_stops_its_server(autojump_clock, machine):
 async def test_a_failed_server_stops_leading_while_its_block_cleans_up(
     autojump_clock, cluster, machine
 ):
-    """However long that takes: the others have another leader soon."""
+    """The other servers elect a new leader, however long the cleanup takes."""
     cluster.config = Config(priority=0.1)
     machine.apply = lambda entries: []
     storage, links = MemoryStorage(members=cluster.members), cluster.network.link("ann")
@@ -676,7 +676,7 @@ async def test_a_link_that_fails_stops_its_server(autojump_clock, machine):
 
 
 async def test_a_snapshot_that_does_not_arrive_is_sent_again(autojump_clock, cluster, caplog):
-    """The leader is told, and tries until it does."""
+    """The leader learns of each failure, and retries until the transfer succeeds."""
     cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
@@ -734,7 +734,7 @@ async def test_a_storage_that_fails_stops_its_server(autojump_clock, machine, at
 async def test_a_failure_is_not_lost_when_the_caller_is_cancelled_meanwhile(
     autojump_clock, machine
 ):
-    """The caller may give up at the very moment at which the disk fails: it hears of the disk."""
+    """If the caller is cancelled just as the disk fails, it still gets the storage error."""
 
     class Failing(MemoryStorage):
         scope = trio.CancelScope()
@@ -830,7 +830,7 @@ async def test_writes_gather_while_a_slow_disk_works(autojump_clock, cluster):
 
 
 async def test_the_blocks_own_error_comes_out_as_it_is(autojump_clock, machine):
-    """That there are nurseries inside is nobody's business."""
+    """The error is not wrapped in the exception groups of internal nurseries."""
     with pytest.raises(LookupError, match="mine"):
         async with open_server(
             "ann", machine, storage=MemoryStorage(), links=MemoryNetwork().link("ann")
@@ -867,7 +867,7 @@ async def test_members_are_changed_through_any_server(autojump_clock, cluster):
 async def test_a_server_without_a_leader_names_the_voters_that_do_not_answer(
     autojump_clock, cluster, caplog
 ):
-    """In its log, once, and in its errors."""
+    """The names appear once in its log, and in its errors."""
     await cluster.start("ann")
     await trio.sleep(30)
     assert 1 == caplog.text.count("Voters: ann, bob, cem; without an answer: bob, cem")

@@ -162,7 +162,7 @@ def open_at(cluster, **options):
 
 
 async def test_a_command_is_applied_and_its_result_returned(autojump_clock, cluster):
-    """As without a session; the machine's refusals too."""
+    """Results and failures are the same as without a session."""
     await cluster.start()
     async with open_at(cluster) as session:
         assert ("a", 1) == await session.propose(b"a")
@@ -197,7 +197,7 @@ async def test_lost_answers_lead_to_retries_that_change_nothing(autojump_clock, 
     ids=lambda error: type(error).__name__,
 )
 async def test_retryable_errors_do_not_reach_the_caller(autojump_clock, cluster, error):
-    """Neither when the session is opened nor later."""
+    """They are retried both when the session is opened and later."""
     await cluster.start()
     await cluster.leader()
     cluster.before.append(error)
@@ -208,7 +208,7 @@ async def test_retryable_errors_do_not_reach_the_caller(autojump_clock, cluster,
 
 
 async def test_other_errors_reach_the_caller(autojump_clock, cluster):
-    """They come out as they are; the number is given up, and the session goes on."""
+    """They propagate unchanged; the sequence number is given up, and the session continues."""
     await cluster.start()
     async with open_at(cluster) as session:
         cluster.before.append(ChangeRefused("out of the blue"))
@@ -344,7 +344,7 @@ async def test_a_cancelled_caller_leaves_no_trace_in_the_session(autojump_clock,
 
 
 async def test_an_idle_session_is_kept_alive_and_a_busy_one_needs_nothing(autojump_clock, cluster):
-    """A word for each third of its time to live without one."""
+    """A keepalive is sent after a third of the TTL without a request."""
     await cluster.start()
     async with open_at(cluster, ttl=3.0) as session:
         assert 3.0 == session.ttl
@@ -375,7 +375,7 @@ async def test_a_try_that_hangs_does_not_end_an_idle_session(autojump_clock, clu
 
 
 async def test_a_session_survives_a_time_without_servers(autojump_clock, cluster):
-    """Cluster time stands still while nobody leads."""
+    """Cluster time pauses while there is no leader."""
     await cluster.start()
     async with open_at(cluster, ttl=3.0) as session:
         await session.propose(b"a")
@@ -394,7 +394,7 @@ async def expire(cluster, session):
 
 
 async def test_a_command_tried_after_the_end_of_the_session_never_happened(autojump_clock, cluster):
-    """And the error says so; so do all that follow."""
+    """This error and all later ones have `never_happened` set."""
     await cluster.start()
     async with open_at(cluster, ttl=2.0) as session:
         await expire(cluster, session)
@@ -411,7 +411,7 @@ async def test_a_command_tried_after_the_end_of_the_session_never_happened(autoj
 
 
 async def test_a_command_in_doubt_when_the_session_ends_may_have_happened(autojump_clock, cluster):
-    """Here it has; the error does not pretend to know."""
+    """The command was applied here, and the error reports an unknown outcome."""
     await cluster.start()
     async with open_at(cluster, ttl=2.0) as session:
         caught = []
@@ -433,7 +433,7 @@ async def test_a_command_in_doubt_when_the_session_ends_may_have_happened(autoju
 
 
 async def test_sessions_of_too_many_clients_end_the_one_silent_for_longest(autojump_clock, cluster):
-    """Its client is told at its next command."""
+    """The evicted client gets an error for its next command."""
     cluster.limits["sessions_max"] = 2
     await cluster.start()
     async with open_at(cluster) as first, open_at(cluster) as second:
@@ -445,7 +445,7 @@ async def test_sessions_of_too_many_clients_end_the_one_silent_for_longest(autoj
 
 
 async def test_leaving_the_block_closes_the_session(autojump_clock, cluster):
-    """Also by an error, which comes out as it is."""
+    """An error closes it too, and propagates unchanged."""
     await cluster.start()
     with pytest.raises(KeyError, match="mine"):
         async with open_at(cluster) as session:
@@ -458,7 +458,7 @@ async def test_leaving_the_block_closes_the_session(autojump_clock, cluster):
 
 
 async def test_a_cancelled_block_closes_its_session(autojump_clock, cluster):
-    """It takes its moment although the task has been told to stop."""
+    """Closing is shielded from the cancellation."""
     await cluster.start()
     with trio.move_on_after(5):
         async with open_at(cluster):
@@ -504,7 +504,7 @@ async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
 
 @pytest.mark.parametrize("ttl", [0.0, -1.0, float("nan"), float("inf")])
 async def test_a_time_to_live_that_makes_no_sense_is_refused(autojump_clock, cluster, ttl):
-    """Before anything is tried."""
+    """The error comes before any request is sent."""
     with pytest.raises(ConfigError, match="ttl is"):
         async with open_at(cluster, ttl=ttl):
             pass

@@ -122,7 +122,7 @@ async def test_writes_are_acknowledged_while_a_slow_snapshot_is_under_way(make_s
 
 
 async def test_a_server_that_stops_does_not_wait_for_its_snapshot(make_storage):
-    """No more than for the chunk that is being made."""
+    """It waits only for the current chunk."""
     machine = Chunked()
     made = 0
 
@@ -151,13 +151,13 @@ def breaks(commands: tuple[bytes, ...]) -> Iterator[bytes]:
 
 
 def mixes(commands: tuple[bytes, ...]) -> Iterator[Any]:
-    """A chunk that is none."""
+    """Yield a chunk that is not bytes."""
     yield commands[0]
     yield commands[0].decode()
 
 
 def nothing(_: tuple[bytes, ...]) -> Any:
-    """What a forgotten `return` gives."""
+    """Return None, like a method that lacks its `return`."""
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def release(machine):
 
 
 async def test_three_servers_are_upgraded_one_by_one(autojump_clock, cluster, release):
-    """Without a pause in service, and without two servers that disagree at any moment."""
+    """The cluster stays available, and the replicas never diverge."""
     cluster.config = evolve(cluster.config, snapshot_entries=8, tail_entries=0)
     cluster.make_machine = release(1)
     await cluster.start()
@@ -106,7 +106,7 @@ async def test_a_server_that_is_too_old_stops_at_the_switch(autojump_clock, clus
 async def test_a_server_that_is_too_old_for_its_snapshot_does_not_start(
     autojump_clock, cluster, release
 ):
-    """Its own, or the one that it is given when it joins."""
+    """This holds for its own snapshot, and for one that it receives when it joins."""
     cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
     cluster.make_machine = release(2)
     await cluster.start()
@@ -153,7 +153,7 @@ class Broken(CommandMachine):
 
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
 async def test_a_machine_that_cannot_switch_stops_its_server(autojump_clock, wrap):
-    """Also one with sessions around it, which say the same version as the machine inside."""
+    """This holds with `Sessions` too, which reports the wrapped machine's version."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
     links = MemoryNetwork().link("ann")
     with pytest.raises(MachineFailed, match="switching to version 2"):  # noqa: PT012 - the block is the point

@@ -75,7 +75,7 @@ def test_fingerprints_agree_whatever_the_order() -> None:
 
 
 def test_fingerprints_tell_any_difference_among_the_living() -> None:
-    """Another name, number or health; the dead and the departed do not count."""
+    """A different name, incarnation or health changes it; dead and left members do not."""
     prints = [
         fingerprint(peers)
         for peers in (
@@ -113,7 +113,7 @@ def test_compare_gives_what_is_newer_and_asks_for_what_is_older() -> None:
 
 
 def test_one_name_at_two_addresses_is_given_and_asked_for() -> None:
-    """Neither side is newer, so both must see the other to report it; the dead do not matter."""
+    """Neither record is newer, so both sides need the other's to report the conflict."""
     elsewhere = evolve(record("x"), address=("10.9.9.9", 1))
     buried = evolve(record("y", 0, D), address=("10.9.9.9", 1))
     members = members_of(record("x"), record("y", 0, D))
@@ -178,7 +178,7 @@ def test_a_ping_with_another_fingerprint_begins_an_exchange_with_its_sender() ->
 
 
 def test_a_member_that_answers_over_streams_only_is_compared_with_over_a_stream() -> None:
-    """For no datagram reaches it, or us."""
+    """Datagrams do not get through in one of the directions."""
     bench = Bench("a", config=evolve(CALM, stream_probe=True))
     while not (found := only(SendRequest, bench.run(bench.now + 0.1))):
         assert bench.now < 2
@@ -204,7 +204,7 @@ def test_a_digest_is_followed_by_a_push_of_the_difference() -> None:
 
 
 def test_a_digest_that_shows_nothing_new_ends_the_exchange() -> None:
-    """What is newer there may have arrived by gossip meanwhile."""
+    """The newer records may have arrived by gossip meanwhile."""
     bench = Bench("a", config=QUIET)
     (first,) = only(SendRequest, bench.hear(message=OTHER, source="a"))
     versions = (version("me", 0, A), version("a", 0, A))
@@ -229,8 +229,8 @@ def test_clocks_are_set_alike_in_both_directions() -> None:
         assert (slow.swim.clock, fast.swim.clock) == (7, 7)
 
 
-def test_a_reply_that_nobody_asked_for_is_ignored() -> None:
-    """A ticket of another life changes nothing."""
+def test_an_unsolicited_reply_is_ignored() -> None:
+    """A ticket from before a restart changes nothing."""
     bench = Bench("a", config=QUIET)
     bench.step(ReplyReceived(999, Push((record("x"),))), RequestFailed(998))
 
@@ -257,7 +257,7 @@ def test_a_push_that_wants_all_is_answered_with_all() -> None:
     assert answer == SendReply(3, Push((record("me"), record("a"), record("x"))))
 
 
-def test_thousands_of_departed_members_are_sent_to_nobody() -> None:
+def test_thousands_of_departed_members_are_not_sent() -> None:
     """Neither a new member nor a comparison gets them; the new one would discard them."""
     bench = Bench("a", config=QUIET)
     bench.hear(*(alive(f"x{number}") for number in range(5_000)))

@@ -94,8 +94,8 @@ def test_every_update_is_drawn_exactly_limit_times(
     assert sorted(list(updates.values()) * limit) == sorted(drawn)
 
 
-def test_a_farewell_behind_a_thousand_deaths_leaves_at_once_and_is_done_in_bounded_time() -> None:
-    """What is new is in the very next datagram; all are done when all have had their turns."""
+def test_a_leave_behind_a_thousand_deaths_is_sent_at_once() -> None:
+    """A new update is in the next datagram, and all finish after their transmissions."""
     backlog, room, limit = Backlog[str](), 1_200, 12
     for number in range(1_000):
         backlog.put(f"dead-{number}", b"d" * 40)
@@ -121,7 +121,7 @@ def flood(backlog: Backlog[str], number: int, *, without: Priority | None = None
 
 
 def test_the_more_urgent_goes_first_and_the_others_take_the_rest_of_the_datagram() -> None:
-    """Refutations and farewells, deaths, newcomers, suspicions, and what users tell."""
+    """The order is refutations and leaves, deaths, joins, suspicions, and user events."""
     backlog = Backlog[str]()
     flood(backlog, 0)
 
@@ -129,7 +129,7 @@ def test_the_more_urgent_goes_first_and_the_others_take_the_rest_of_the_datagram
 
 
 def test_each_rank_comes_first_in_its_turns() -> None:
-    """Whatever there is of the others."""
+    """The amount of updates in other ranks does not matter."""
     backlog = Backlog[str]()
     drawn = []
     for number in range(2 * len(TURNS)):

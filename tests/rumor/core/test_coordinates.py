@@ -100,8 +100,8 @@ def test_the_point_stays_finite_whatever_is_measured(
 
 
 @pytest.mark.parametrize("round_trip", [-0.1, 10.1, float("nan"), float("inf")])
-def test_a_round_trip_that_is_none_is_left_out(round_trip: float) -> None:
-    """Negative, more than ten seconds, or no number."""
+def test_an_invalid_round_trip_is_ignored(round_trip: float) -> None:
+    """Negative values, more than ten seconds and NaN are ignored."""
     node = Vivaldi(Random(1))
 
     assert node.observe("a", ORIGIN, round_trip) is False
@@ -121,8 +121,8 @@ def until_ping(bench: Bench) -> Ping:
                 return send.message
 
 
-def test_an_ack_brings_the_way_to_its_sender() -> None:
-    """Whether it brings a place or not, but not by a detour; forgotten with the member."""
+def test_an_ack_measures_the_round_trip_to_its_sender() -> None:
+    """Only direct acks count, with or without a coordinate; reaping forgets them."""
     bench = Bench("a", config=evolve(CALM, tombstone_time=5.0))
     bench.hear(message=Ack(until_ping(bench).sequence, "a", relayed=True))
     before = bench.swim.distance("a")
@@ -136,8 +136,8 @@ def test_an_ack_brings_the_way_to_its_sender() -> None:
     assert bench.swim.distance("a") is None
 
 
-def test_a_place_out_of_this_world_is_not_believed() -> None:
-    """It would draw us to where no ack can say that we are."""
+def test_an_extreme_coordinate_is_ignored() -> None:
+    """It would move our coordinate beyond what an ack can encode."""
     bench = Bench("a", config=CALM)
     for huge in (3e38, 1e7):
         ping = until_ping(bench)
@@ -163,7 +163,7 @@ def test_pings_are_answered_with_our_place_and_relayed_acks_without() -> None:
     assert Ack(7, "a", relayed=True) in [s.message for s in relayed]
 
 
-def test_one_ack_in_four_brings_a_place() -> None:
+def test_one_ack_in_four_carries_a_coordinate() -> None:
     """What hardly moves need not travel each time."""
     bench = Bench("a", config=CALM)
     pings = [bench.hear(message=Ping(number, "a", "me")) for number in range(1000, 1040)]

@@ -22,7 +22,7 @@ events = st.builds(event, st.integers(0, 9), st.sampled_from("abc"), st.integers
 def test_what_is_remembered_is_the_latest_and_nothing_is_new_twice(
     heard: list[UserEvent], count_max: int
 ) -> None:
-    """Whatever the order of arrival: the greatest keys of all that were heard."""
+    """The history keeps the greatest keys, in any order of arrival."""
     memory, delivered = History[UserEvent](), list[EventKey]()
     for one in heard:
         if memory.is_new(one.key):
@@ -36,7 +36,7 @@ def test_what_is_remembered_is_the_latest_and_nothing_is_new_twice(
 
 
 def test_what_fell_out_is_not_new_and_not_asked_for() -> None:
-    """Nobody can tell whether it was heard; and the newest of all may be too old to enter."""
+    """An event older than the history may be a duplicate, so it is dropped."""
     memory = History[UserEvent]()
     for clock in (5, 6, 7):
         memory.add(event(clock), 2)

@@ -14,7 +14,7 @@ SHORTEST = 4.0
 
 
 def isolated(*, seconds: float = 60.0) -> Bench:
-    """Make a member that knew `a` and `b`, and has heard nothing for so long."""
+    """Make a member that knew `a` and `b`, and has received nothing for so long."""
     bench = Bench("a", "b", config=CALM)
     bench.run(seconds)
     return bench
@@ -75,7 +75,7 @@ def test_an_isolated_member_leaves_its_accusations_out_of_exchanges() -> None:
 
 
 def test_an_accusation_is_withdrawn_when_others_know_better() -> None:
-    """The members of a whole list are back at once, and nobody has to refute anything."""
+    """All accused members are alive again at once, without refutations."""
     bench = isolated()
     (exchange,) = only(SendRequest, bench.join(address_of("b")))
     connected = Bench("a", "b", config=CALM, seed=2)
@@ -107,7 +107,7 @@ def test_suspects_have_their_time_again_after_an_isolation() -> None:
 
 
 def test_a_suspended_machine_reports_no_failure_when_it_runs_again() -> None:
-    """The time of a suspicion passed while the refutation could not be heard."""
+    """The time of a suspicion passed while the refutation could not be received."""
     bench = Bench(*"abcdefgh", "x", config=CALM)
     bench.hear(Suspect("x", 0, "a"))
     effects = bench.step(now=bench.now + 3600)

@@ -32,7 +32,7 @@ def reminded(effects: list[Effect]) -> list[Send]:
 
 
 def test_what_is_told_no_more_is_mentioned_on_pings_and_acks_for_a_while() -> None:
-    """As often as the event was sent, and not before; at rest nothing is left of it."""
+    """It is announced as often as it was sent, and only afterwards."""
     bench = Bench("a", "b", "c", config=QUIET)
     limit = transmit_limit(QUIET.transmit_multiplier, MEMBERS_MIN)
     effects = [*bench.hear(EVENT), *bench.run(60.0, dead=())]
@@ -46,8 +46,8 @@ def test_what_is_told_no_more_is_mentioned_on_pings_and_acks_for_a_while() -> No
     assert (len(reminders), reminders.finished) == (0, [])
 
 
-def test_whoever_has_missed_something_asks_the_sender_once_at_a_time() -> None:
-    """For all of it together; if that fails, the next reminder begins anew."""
+def test_missed_events_are_requested_one_call_at_a_time() -> None:
+    """One request covers all missed events; after a failure the next reminder retries."""
     bench = Bench("a", config=QUIET)
     words = reminder_of(EVENT), reminder_of(QUERY)
     ping = Ping(1, "a", "me")
@@ -84,7 +84,7 @@ def test_the_answer_brings_events_and_queries() -> None:
 
 
 def test_nothing_is_mentioned_that_is_forgotten() -> None:
-    """Nobody could be given it."""
+    """A forgotten event could not be delivered on request."""
     bench = Bench("a", "b", config=evolve(QUIET, events_max=2))
     bench.hear(EVENT)
     while EVENT.key not in bench.swim._state.ihaves:

@@ -15,20 +15,20 @@ CALM = Config(exchange_interval=5.0, reconnect_interval=5.0)
 
 
 def farewells(effects: list[Effect]) -> list[Send]:
-    """Keep the pings that carry our farewell."""
+    """Keep the pings that carry our leave message."""
     return [s for s in only(Send, effects) if isinstance(s.message, Ping)]
 
 
 def test_alone_one_leaves_at_once() -> None:
-    """There is nobody to tell."""
+    """There is no other member to notify."""
     bench = Bench(config=CALM)
 
     assert only(Completed, bench.step(LeaveRequested(1))) == [Completed(1, 0)]
     assert bench.peer("me").health is Health.LEFT
 
 
-def test_the_farewell_is_settled_when_enough_have_heard() -> None:
-    """Three pings, each with the farewell on it; three acks settle it."""
+def test_a_leave_completes_after_enough_acks() -> None:
+    """Three pings carry the leave message, and three acks complete it."""
     bench = Bench(*"abcdef", config=CALM)
     effects = bench.step(LeaveRequested(1))
     sends = farewells(effects)
@@ -46,7 +46,7 @@ def test_the_farewell_is_settled_when_enough_have_heard() -> None:
     assert [type(n) for n in notifications(effects)] == [Left]
 
 
-def test_lost_farewells_are_repeated_until_time_is_up() -> None:
+def test_lost_leave_messages_are_repeated_until_the_timeout() -> None:
     """Every half second to members that have not confirmed; settled after five seconds."""
     bench = Bench(*"abcdef", config=CALM)
     sends = farewells([*bench.step(LeaveRequested(1)), *bench.run(4.99)])
@@ -57,7 +57,7 @@ def test_lost_farewells_are_repeated_until_time_is_up() -> None:
 
 
 def test_two_members_need_one_confirmation() -> None:
-    """No more than there are."""
+    """A leave needs no more acks than there are other members."""
     bench = Bench("a", config=CALM)
     (send,) = farewells(bench.step(LeaveRequested(1)))
     assert isinstance(send.message, Ping)
@@ -78,8 +78,8 @@ def test_every_call_to_leave_is_settled() -> None:
     assert only(Completed, bench.step(LeaveRequested(3))) == [Completed(3, 1)]
 
 
-def test_who_has_left_is_not_talked_back_to_life() -> None:
-    """Neither an old Alive of ours nor any accusation, nor a command, ends the farewell."""
+def test_a_member_that_has_left_stays_left() -> None:
+    """No old Alive, accusation or command undoes the leave."""
     bench = Bench("a", config=CALM)
     bench.hear(Suspect("me", 0, "a"))
     bench.step(LeaveRequested(1))
@@ -92,8 +92,8 @@ def test_who_has_left_is_not_talked_back_to_life() -> None:
     assert settled == [Completed(2, 0)]
 
 
-def test_an_accusation_of_a_larger_number_is_answered_with_a_farewell_of_a_larger() -> None:
-    """Somebody mistook us; we have left all the same."""
+def test_a_newer_accusation_is_answered_with_a_newer_leave() -> None:
+    """The member stays left, with a larger incarnation."""
     bench = Bench("a", config=CALM)
     bench.step(LeaveRequested(1))
     effects = bench.hear(Dead("me", 7, "a"))
@@ -102,8 +102,8 @@ def test_an_accusation_of_a_larger_number_is_answered_with_a_farewell_of_a_large
     assert bench.swim.statistics().refutations == 0
 
 
-def test_who_has_left_probes_and_asks_nobody() -> None:
-    """It answers pings, with its farewell, and that is all."""
+def test_a_member_that_has_left_sends_no_probes_or_requests() -> None:
+    """It only answers pings, with its leave message."""
     bench = Bench(*"abc", config=evolve(CALM, leave_timeout=1.0))
     bench.step(LeaveRequested(1))
     bench.run(60)
@@ -127,8 +127,8 @@ def test_the_departed_is_known_to_have_left_and_is_never_reported_as_failed() ->
     assert [type(n) for n in notifications(effects)] == [Left]
 
 
-def test_the_dead_are_dismissed_for_everybody() -> None:
-    """The farewell goes round as if they had said it; to say it again changes nothing."""
+def test_force_leave_of_a_dead_member_spreads_to_all() -> None:
+    """The leave spreads as if the member had sent it; repeating it changes nothing."""
     bench = Bench("a", "x", config=CALM)
     bench.fail("x")
     effects = bench.step(ForceLeaveRequested(1, "x"))
@@ -140,8 +140,8 @@ def test_the_dead_are_dismissed_for_everybody() -> None:
     assert bench.step(ForceLeaveRequested(2, "x")) == [Completed(2, 1)]
 
 
-def test_nobody_else_is_dismissed() -> None:
-    """Not the living, not a suspect, nobody unknown, not oneself; nor by one that has left."""
+def test_force_leave_accepts_only_dead_members() -> None:
+    """Alive, suspected and unknown members and oneself are refused, as is a left caller."""
     bench = Bench("a", "s", "x", config=CALM)
     bench.fail("x")
     bench.hear(Suspect("s", 0, "a"))
@@ -153,8 +153,8 @@ def test_nobody_else_is_dismissed() -> None:
     assert bench.peer("x").health is Health.DEAD
 
 
-def test_who_was_dismissed_by_mistake_is_back_with_its_next_word() -> None:
-    """It has heard the farewell, and answers with a larger number."""
+def test_a_live_member_refutes_a_force_leave() -> None:
+    """It refutes the leave with a larger incarnation."""
     bench = Bench("a", "x", config=CALM)
     bench.fail("x")
     bench.step(ForceLeaveRequested(1, "x"))

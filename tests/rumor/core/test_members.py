@@ -52,7 +52,7 @@ def test_precedence_is_the_table_of_the_paper(
     ],
 )
 def test_a_record_can_be_told_as_an_update(health: Health, update: Update) -> None:
-    """What is gossiped says what is held."""
+    """The update has the same content as the record."""
     assert update == update_of(Peer("x", ("10.0.0.1", 1), 5, health, b"m", "y"))
 
 
@@ -70,7 +70,7 @@ def members_of(*names: str) -> Members:
 
 
 def test_the_dead_do_not_count() -> None:
-    """Formulas take the living, so nine hundred dead do not slow a hundred living down."""
+    """The formulas count only live members, so 900 dead ones do not slow down 100."""
     members = members_of(*map(str, range(999)))
     for name in map(str, range(900)):
         members.put(peer(name, D), 1.0)
@@ -80,7 +80,7 @@ def test_the_dead_do_not_count() -> None:
 
 @pytest.mark.parametrize("size", [3, 6, 13, 200])
 def test_a_sample_has_no_repeats_and_none_of_the_excluded(size: int) -> None:
-    """Neither ourselves, nor the dead, nor those who are ruled out."""
+    """The sample excludes ourselves, dead members and the given names."""
     members = members_of(*map(str, range(size)))
     members.put(peer("0", D), 1.0)
     random = Random(1)
@@ -120,7 +120,7 @@ def successor_of(members: Members) -> str | None:
 
 
 def test_each_member_follows_one_other_in_the_ring_of_names() -> None:
-    """From successor to successor one comes to all the living; who is alone has none."""
+    """Following successors visits all live members; a single member has none."""
     names = ["b", "d", "a", "e", "c"]
     following = {}
     for me in names:
@@ -137,7 +137,7 @@ def test_each_member_follows_one_other_in_the_ring_of_names() -> None:
 
 
 def test_recent_deaths_are_remembered_in_order() -> None:
-    """The latest first, and only since the time that is asked for; a farewell is no death."""
+    """They are listed newest first since the given time, without members that left."""
     members = members_of("a", "b", "c", "d")
     members.put(peer("a", D), 1.0)
     members.put(peer("b", D), 2.0)
@@ -171,7 +171,7 @@ def test_the_weight_of_a_list_follows_its_changes() -> None:
 
 
 def test_the_forgotten_leave_no_trace() -> None:
-    """Neither record nor death nor place among the living remains."""
+    """No record, death or slot of a reaped member remains."""
     members = members_of("a", "b")
     members.put(peer("a", D), 1.0)
     members.remove("a")

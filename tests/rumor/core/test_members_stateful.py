@@ -1,4 +1,4 @@
-"""The member list against a model: for each name, the greatest statement ever heard."""
+"""The member list against a model that keeps the highest-precedence update for each name."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ class MembersMachine(RuleBasedStateMachine):
 
     @rule(name=names, number=numbers)
     def leave(self, name: Name, number: int) -> None:
-        """A member says farewell."""
+        """A member leaves."""
         self.hear(Leave(name, number), (number, L))
 
     @rule(number=numbers)
@@ -120,7 +120,7 @@ class MembersMachine(RuleBasedStateMachine):
     @precondition(lambda self: S in {health for _, health in self.model.values()})
     @rule()
     def let_suspicions_expire(self) -> None:
-        """All suspects die of old age."""
+        """All suspicions time out."""
         self.now += 10_000
         for name, (number, health) in self.model.items():
             if health is S:
@@ -136,12 +136,12 @@ class MembersMachine(RuleBasedStateMachine):
 
     @invariant()
     def events_rebuild_the_list(self) -> None:
-        """Whoever followed the notifications believes what the list says."""
+        """Replaying the notifications gives the member list."""
         assert self.told == {name: health for name, (_, health) in self.model.items()}
 
     @invariant()
     def we_are_alive(self) -> None:
-        """Nobody talks us into anything else; only accusations raise our number."""
+        """Our own record stays alive, and only accusations raise its incarnation."""
         me = self.swim.members["me"]
 
         assert (me.health, me.incarnation) == (A, self.mine)

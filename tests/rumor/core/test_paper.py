@@ -101,7 +101,7 @@ def test_4_2_a_silent_member_is_suspected_not_declared_dead() -> None:
 
 
 def test_4_2_a_suspect_is_treated_as_a_member() -> None:
-    """§4.2: it is still pinged, and told of updates."""
+    """§4.2: it is still pinged, and receives updates."""
     bench = Bench("a", config=CALM)
     bench.hear(Suspect("a", 0, "z"))
 
@@ -136,7 +136,7 @@ def test_4_2_a_suspicion_that_is_not_refuted_is_confirmed() -> None:
 
 
 def test_4_2_only_the_member_itself_raises_its_incarnation() -> None:
-    """§4.2: we suspect and bury others at the number that they gave themselves."""
+    """§4.2: suspicions and deaths use the incarnation that the member announced."""
     bench = Bench("a", config=CALM)
     bench.hear(alive("a", 5))
     bench.run(60)

@@ -132,7 +132,7 @@ def test_an_ack_by_way_of_a_helper_saves_the_target() -> None:
 
 @pytest.mark.parametrize("ack", ["number", "name"])
 def test_an_ack_counts_only_with_the_right_number_and_name(ack: str) -> None:
-    """An answer to another ping, or from whoever has the address now, saves nobody."""
+    """An ack for another ping, or from the address's new owner, does not count."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     wrong = Ack(ping.sequence + 1, ping.target) if ack == "number" else Ack(ping.sequence, "z")
@@ -328,7 +328,7 @@ def test_an_answer_over_the_stream_spares_the_target() -> None:
 
 
 @pytest.mark.parametrize("answer", [StreamAck("b"), Same(), None, "late"])
-def test_any_other_answer_over_the_stream_spares_nobody(answer: StreamAck | Same | str) -> None:
+def test_any_other_answer_over_the_stream_does_not_count(answer: StreamAck | Same | str) -> None:
     """Another name at its address, another reply, none, or one after the period."""
     bench = Bench("a", config=CALM)
     ping, exchange = until_stream_ping(bench)
@@ -343,8 +343,8 @@ def test_any_other_answer_over_the_stream_spares_nobody(answer: StreamAck | Same
     assert bench.swim.statistics().probes_by_stream == 0
 
 
-def test_who_is_asked_over_a_stream_gives_its_name() -> None:
-    """Whoever was meant: the asker decides."""
+def test_a_stream_ping_is_answered_with_the_name() -> None:
+    """The caller checks whether it reached the intended member."""
     bench = Bench("a", config=CALM)
 
     assert only(SendReply, bench.step(RequestReceived(7, StreamPing("somebody")))) == [

@@ -57,7 +57,7 @@ ASK = QueryRequested(tag=3, name="load")
 
 
 def foreign(**changes: Any) -> Query:
-    """A query of somebody else."""
+    """Return a query from another member."""
     query = Query(1, "z", 0, 1, "load", b"?", address_of("z"), 3000, acks=False, relays=0)
     return evolve(query, **changes)
 
@@ -97,7 +97,7 @@ def test_a_query_is_open_as_long_as_serfs(members: int, seconds: float) -> None:
 
 
 def test_answers_are_collected_once_from_each_until_time_is_up() -> None:
-    """What comes twice, what nobody asked for, and what comes late counts for nothing."""
+    """Duplicate, unsolicited and late answers are ignored."""
     bench = Bench("a", "b", config=QUIET)
     number = sequence_of(bench.step(ASK, now=1.0))
     effects = bench.hear(message=QueryAnswer(number, "a", b"1"))
@@ -115,8 +115,8 @@ def test_answers_are_collected_once_from_each_until_time_is_up() -> None:
     assert only(CollectAnswer, late) == []
 
 
-def test_who_has_heard_enough_is_settled_at_once() -> None:
-    """And nothing of the query is kept."""
+def test_a_query_that_is_ended_early_completes_at_once() -> None:
+    """No state of the query is kept."""
     bench = Bench("a", config=QUIET)
     number = sequence_of(bench.step(ASK))
     bench.hear(message=QueryAnswer(number, "a", b"1"))
@@ -191,7 +191,7 @@ def tags_of(meta: bytes) -> Mapping[str, str]:
 def test_filters_tell_whom_a_query_is_meant_for(
     names: tuple[str, ...], tags: tuple[tuple[str, str], ...], meant: bool
 ) -> None:
-    """All filters must fit; whoever is not meant passes the query on all the same."""
+    """All filters must match; other members still forward the query."""
     me = Peer("me", address_of("me"), meta=b"db")
     swim = Swim(me, QUIET, now=0.0, random=Random(1), encode=encode, tags_of=tags_of)
     swim.step([Received(address_of("a"), Gossip(), ())], now=0.0)
@@ -204,7 +204,7 @@ def test_filters_tell_whom_a_query_is_meant_for(
 
 
 def test_too_much_at_once_is_refused() -> None:
-    """Too many open queries, too much that waits, or a member that has left: nobody is asked."""
+    """With too many open queries, a full backlog, or after a leave, nothing is sent."""
     bench = Bench("a", config=evolve(QUIET, queries_max=2))
     for tag in (1, 2):
         assert only(Reject, bench.step(QueryRequested(tag=tag, name="q"))) == []
@@ -261,7 +261,7 @@ def test_old_queries_and_leaping_clocks_are_no_news() -> None:
 
 
 def test_the_first_query_of_a_newcomer_is_heard() -> None:
-    """After more queries than anybody remembers it asks on the cluster's clock, not on its own."""
+    """It uses the cluster's Lamport clock, so its query does not look too old."""
     old, new = Bench("b", config=evolve(QUIET, events_max=2)), Bench(config=QUIET, seed=2)
     for clock in range(1, 9):
         old.hear(foreign(clock=clock))
@@ -295,7 +295,7 @@ def test_the_largest_query_and_answer_fit_into_the_smallest_datagram() -> None:
 
 
 def test_an_answer_by_way_of_a_suspect_keeps_to_the_size_of_datagrams() -> None:
-    """The suspect is told of the accusation by the next datagram that has room for it."""
+    """The accusation goes into the next datagram that has room for it."""
     config = evolve(QUIET, datagram_bytes_max=DATAGRAM_BYTES_MIN)
     suspect, asker = "s" * NAME_BYTES_MAX, "z" * NAME_BYTES_MAX
     bench = Bench(suspect, config=config)

@@ -1,4 +1,4 @@
-"""Who is there but not for us: reported once, as such, instead of flapping."""
+"""A member that is reachable only indirectly is reported once, instead of flapping."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def probe(bench: Bench, *, way: str) -> list[Effect]:
 
 
 def two() -> Bench:
-    """One other member to be probed, and another, suspected one that may help nobody."""
+    """One member to probe, and a suspected one that cannot serve as a helper."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(Leave("b", 0))
     return bench
@@ -71,7 +71,7 @@ def three() -> Bench:
 
 
 def test_answers_by_stream_only_are_told_once() -> None:
-    """At the third in a row, whatever comes after; and the end of it is told once, too."""
+    """It is reported at the third probe in a row, and its recovery is reported once too."""
     bench = two()
     told = [notifications(probe(bench, way="stream")) for _ in range(INDIRECT_MIN + 3)]
     peer = bench.peer("a")
@@ -112,8 +112,8 @@ def test_who_is_dead_or_gone_is_not_unreachable_any_more(end: type[Notification]
     assert notifications(probe(bench, way="straight")) == []
 
 
-def test_an_answer_of_somebody_else_tells_nothing() -> None:
-    """Neither another's ack nor the reply of whoever has the address now."""
+def test_an_answer_of_another_member_is_ignored() -> None:
+    """Acks and replies under another name do not count."""
     bench = two()
     for _ in range(2 * INDIRECT_MIN):
         bench.hear(message=Ack(999, "a"))
@@ -123,7 +123,7 @@ def test_an_answer_of_somebody_else_tells_nothing() -> None:
 
 
 def test_a_quarter_of_an_hour_without_one_link_is_told_once_by_each_end() -> None:
-    """A reaches B, B reaches C, A does not reach C; nobody flaps; then the link is mended."""
+    """A and C reach only B. No member flaps, and then the link heals."""
     told: Counter[tuple[str, type[Notification], str]] = Counter()
 
     def listen(_now: float, host: Host, notification: Notification) -> None:

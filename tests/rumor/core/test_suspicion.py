@@ -32,7 +32,7 @@ def test_timeout_runs_from_longest_to_shortest(confirmations: int, seconds: floa
     assert pytest.approx(seconds, abs=0.0011) == timeout(confirmations, 3, 0.5, 2)
 
 
-def test_nobody_who_could_confirm_means_the_shortest_timeout() -> None:
+def test_without_possible_confirmations_the_timeout_is_the_shortest() -> None:
     """Waiting for confirmations that cannot come would only delay."""
     assert timeout(0, 0, 4, 24) == 4
 

@@ -88,7 +88,7 @@ def test_nonsense_about_oneself_is_a_bug_of_the_caller(me: Peer) -> None:
 
 
 def test_statistics_count_members_by_health() -> None:
-    """And the work that was done."""
+    """They also count the work that was done."""
     bench = Bench(*"abcd", config=Config(suspicion_multiplier=0.001))
     bench.fail("b")
     bench.hear(Suspect("a", 0, "z"), Leave("c", 0))

@@ -1,4 +1,4 @@
-"""What an update does to the list."""
+"""Tests of how updates change the member list."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_each_change_is_reported_once_and_as_what_it_is(
 
 
 @pytest.mark.parametrize("update", [Suspect("x", 3, "y"), Dead("x", 3, "y"), Leave("x", 3)])
-def test_the_unknown_cannot_be_accused_or_bid_farewell(update: Update) -> None:
+def test_accusations_and_leaves_of_unknown_members_are_ignored(update: Update) -> None:
     """Without an address there is nothing to remember, and nothing to pass on."""
     bench = Bench("a", config=QUIET)
     bench.run(100)
@@ -99,7 +99,7 @@ def test_the_unknown_cannot_be_accused_or_bid_farewell(update: Update) -> None:
 
 
 @pytest.mark.parametrize("accuser", ["x", "me"])
-def test_nobody_accuses_himself(accuser: str) -> None:
+def test_a_self_accusation_is_ignored(accuser: str) -> None:
     """A suspicion that names its target as accuser changes nothing; one of ours counts."""
     bench = Bench("x", config=QUIET)
     bench.hear(Suspect("x", 0, accuser))
@@ -108,7 +108,7 @@ def test_nobody_accuses_himself(accuser: str) -> None:
 
 
 def test_death_raises_the_incarnation_that_an_alive_must_beat() -> None:
-    """Dead at 1, dead at 5: an Alive at 2 is too old to resurrect anybody."""
+    """After deaths at incarnations 1 and 5, an Alive at 2 is too old."""
     bench = Bench(config=QUIET)
     bench.hear(alive("x", 1))
     bench.fail("x")
@@ -182,7 +182,7 @@ def test_an_accusation_is_refuted_with_a_larger_incarnation() -> None:
 @pytest.mark.parametrize("accuser", ["", "me", "stranger"])
 @pytest.mark.parametrize("kind", [Suspect, Dead])
 def test_refutation_does_not_ask_who_accuses(kind: type[Suspect | Dead], accuser: str) -> None:
-    """Nobody, ourselves, somebody unknown: we are alive."""
+    """An accusation is refuted whether its accuser is missing, unknown or ourselves."""
     bench = Bench("a", config=QUIET)
     bench.hear(kind("me", 0, accuser))
 
@@ -190,8 +190,8 @@ def test_refutation_does_not_ask_who_accuses(kind: type[Suspect | Dead], accuser
 
 
 @pytest.mark.parametrize("kind", [Suspect, Dead])
-def test_an_accusation_that_nobody_could_answer_is_refused(kind: type[Suspect | Dead]) -> None:
-    """By the accused and by all others: there is no larger number left for the refutation."""
+def test_an_accusation_at_the_maximum_incarnation_is_refused(kind: type[Suspect | Dead]) -> None:
+    """No larger incarnation would be left for the refutation."""
     bench = Bench("a", "b", config=QUIET)
     effects = bench.hear(kind("me", NATURAL_MAX, "b"), kind("a", NATURAL_MAX, "b"))
 
@@ -201,7 +201,7 @@ def test_an_accusation_that_nobody_could_answer_is_refused(kind: type[Suspect | 
 
 
 def test_a_stale_accusation_is_answered_without_a_new_incarnation() -> None:
-    """We are at 5, they hold us suspect at 3 and have not heard: say 5 again."""
+    """At incarnation 5, a suspicion at 3 is answered by announcing 5 again."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(Suspect("me", 4, "a"))
     bench.run(100)
@@ -222,7 +222,7 @@ def test_refuting_thrice_leaves_one_update_queued() -> None:
 
 
 def test_a_restarted_member_is_told_what_it_has_to_beat() -> None:
-    """Dead at 100; it comes back at 1, hears of its death, and returns with 101."""
+    """A member that died at 100 restarts at 1, learns of its death, and returns with 101."""
     bench = Bench("a", config=QUIET)
     bench.hear(alive("x", 100))
     bench.fail("x")
@@ -238,7 +238,7 @@ def test_a_restarted_member_is_told_what_it_has_to_beat() -> None:
 
 @pytest.mark.parametrize("newer", [alive("x", 1), Leave("x", 0)])
 def test_an_accuser_is_told_what_it_has_missed(newer: Update) -> None:
-    """An old accusation is answered with the refutation or farewell, once in a period."""
+    """An old accusation is answered with the refutation or leave, once in a period."""
     bench = Bench("y", config=QUIET)
     bench.hear(alive("x"), newer)
     bench.run(100)
@@ -250,7 +250,7 @@ def test_an_accuser_is_told_what_it_has_missed(newer: Update) -> None:
 
 
 def test_an_earlier_life_at_our_address_is_outbid() -> None:
-    """Our own words of before the restart are louder than ours; we speak up."""
+    """An Alive from before our restart has a larger incarnation, so we raise ours."""
     bench = Bench("a", config=QUIET, meta=b"new")
     bench.hear(alive("me", 7, b"old"))
     first = bench.peer("me")
@@ -300,7 +300,7 @@ def test_a_name_may_move_once_its_owner_is_dead() -> None:
 
 
 def test_new_metadata_is_a_new_incarnation() -> None:
-    """It is reported here too, told to others at once, and nothing happens if it is the same."""
+    """It is reported here too, sent to others at once, and nothing happens if it is the same."""
     bench = Bench("a", config=QUIET)
     effects = bench.step(MetaChanged(b"new"))
     again = bench.step(MetaChanged(b"new"))
@@ -311,7 +311,7 @@ def test_new_metadata_is_a_new_incarnation() -> None:
 
 
 def test_news_start_on_their_way_at_once() -> None:
-    """A suspicion is told to `gossip_nodes` members in the very step that learns of it."""
+    """A suspicion is sent to `gossip_nodes` members in the very step that learns of it."""
     bench = Bench(*"abcdefgh", config=QUIET)
     bench.run(100)
     effects = bench.hear(Suspect("h", 0, "a"))
@@ -321,7 +321,7 @@ def test_news_start_on_their_way_at_once() -> None:
 
 
 def test_a_newcomer_is_always_told_to_the_successor() -> None:
-    """To others by chance; and once only, whoever chance has chosen."""
+    """The other receivers are random, and the successor gets it only once."""
     bench = Bench(*"abcdopqr", config=QUIET)
     bench.run(100)
     for number in range(20):
@@ -367,7 +367,7 @@ def test_who_returns_is_not_reaped() -> None:
 
 
 def test_a_reaped_member_is_not_brought_back_by_old_tombstones() -> None:
-    """Somebody who reaps later still holds it dead; that is no reason to learn of it again."""
+    """Another member's tombstone does not add the reaped member again."""
     bench = Bench("a", config=QUIET)
     dead = Peer("x", address_of("x"), 3, D, accuser="y")
     effects = bench.step(RequestReceived(1, Push((dead, evolve(dead, health=L, accuser=None)))))
@@ -469,7 +469,7 @@ def test_news_are_told_again_soon_to_those_whom_the_first_round_left_out() -> No
 @pytest.mark.parametrize(
     ("word", "rank"),
     [
-        (alive("a", 1), Priority.REFUTATION),  # of an accusation that we have not heard
+        (alive("a", 1), Priority.REFUTATION),  # of an accusation that we have not received
         (alive("suspect", 1), Priority.REFUTATION),
         (alive("dead", 1, b"back"), Priority.REFUTATION),
         (Leave("a", 0), Priority.REFUTATION),

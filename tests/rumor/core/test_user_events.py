@@ -39,7 +39,7 @@ def delivered(effects: Iterable[Effect]) -> list[UserEvent]:
 
 
 def foreign(clock: int = 1, sequence: int = 1, payload: bytes = b"x") -> UserEvent:
-    """An event of somebody else."""
+    """Return an event from another member."""
     return UserEvent(clock, "z", 0, sequence, "deploy", payload)
 
 
@@ -94,7 +94,7 @@ def test_a_clock_that_leaps_is_refused() -> None:
 
 
 def test_too_many_events_are_refused_until_some_have_left() -> None:
-    """Settled with 0; nothing was told."""
+    """The request completes with 0, and nothing is sent."""
     bench = Bench("a", config=evolve(QUIET, events_max=8))
     orders = bench.step(*[BroadcastRequested(i, "x", b"") for i in range(6)])
     settled = [order.count for order in only(Completed, orders)]
@@ -140,7 +140,7 @@ def test_events_do_not_starve_news_of_members() -> None:
 
 
 @pytest.mark.parametrize("word", [Leave("a", 0), alive("a", 5), Dead("x", 1, "z")])
-def test_farewells_refutations_and_deaths_are_not_starved_by_events(word: Update) -> None:
+def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -> None:
     """A backlog of events that is full all the time takes one datagram of four, no more.
 
     So the word has been sent as often as the limit says after at most two of three datagrams more.

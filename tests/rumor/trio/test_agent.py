@@ -83,7 +83,7 @@ async def until(
 
 
 def healths(agents: Iterable[Agent], name: str) -> set[Health | None]:
-    """What the agents believe of a member."""
+    """Return the healths that the agents record for a member."""
     return {a.members[name].health if name in a.members else None for a in agents}
 
 
@@ -137,10 +137,10 @@ async def test_joining_counts_the_seeds_that_answered(clock: Clock, open_port: O
         assert await b.join([b.address]) == 0
 
 
-async def test_joining_nobody_fails_with_a_sentence_and_may_be_repeated(
+async def test_a_failed_join_gives_a_reason_and_may_be_repeated(
     clock: Clock, open_port: OpenPort
 ) -> None:
-    """The agent itself is none the worse."""
+    """The agent keeps running."""
     async with open_agent("a", config=FAST, open_port=open_port) as a:
         with pytest.raises(JoinFailed, match=r"no seed answered \(127\.0\.0\.1:1: .*check the"):
             await a.join([("127.0.0.1", 1)])
@@ -149,7 +149,7 @@ async def test_joining_nobody_fails_with_a_sentence_and_may_be_repeated(
 
 
 async def test_new_metadata_reaches_the_others(clock: Clock, open_port: OpenPort) -> None:
-    """As an update, and here at once; what is too large changes nothing."""
+    """The local change is immediate, and oversized metadata changes nothing."""
     async with cluster(3, open_port) as (a, b, c), c.subscribe() as events:
         await b.set_meta({"version": "2"})
         assert dict(b.members["n1"].meta) == {"version": "2"}
@@ -162,7 +162,7 @@ async def test_new_metadata_reaches_the_others(clock: Clock, open_port: OpenPort
         await eventually(lambda: dict(a.members["n1"].meta) == {"version": "2"})
 
 
-async def test_who_leaves_has_left(clock: Clock, open_port: OpenPort) -> None:
+async def test_a_leaving_member_is_reported_as_left(clock: Clock, open_port: OpenPort) -> None:
     """The others never see it fail."""
     async with cluster(3, open_port) as (a, b, _), a.subscribe() as events:
         async with open_agent("x", seeds=[b.address], config=FAST, open_port=open_port) as x:
@@ -182,7 +182,7 @@ async def test_who_leaves_has_left(clock: Clock, open_port: OpenPort) -> None:
         assert a.members["x"].health is Health.LEFT
 
 
-async def test_who_is_gone_without_a_word_is_suspected_and_then_failed(
+async def test_a_crashed_member_is_suspected_and_then_failed(
     clock: Clock, open_port: OpenPort
 ) -> None:
     """Within the time of a probe and a suspicion."""
@@ -276,7 +276,7 @@ async def test_an_address_is_given_once(clock: Clock, open_port: OpenPort) -> No
 async def test_a_healed_partition_becomes_one_cluster(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """Both sides hold the other dead; then everybody knows everybody alive again."""
+    """Both sides declare each other dead, and then all members are alive again."""
     async with cluster(6, network.open_port) as agents:
         network.cut(a.address for a in agents[:3])
         await eventually(
@@ -341,10 +341,10 @@ async def test_seeds_that_come_late_are_found(
                 await eventually(lambda: set(a.members) == set(b.members) == {"a", "b"}, 3)
 
 
-async def test_loss_neither_kills_nor_hides_anybody(
+async def test_loss_causes_no_false_failures_or_missed_updates(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """A tenth of the datagrams is lost for two minutes; nobody fails, news arrive."""
+    """With 10 % loss for two minutes no member fails, and updates arrive."""
     network.loss = 0.1
     async with cluster(10, network.open_port, Config.lan()) as agents:
         await trio.sleep(60)
@@ -389,7 +389,7 @@ async def test_a_failed_member_that_restarts_is_back_at_once(
             assert event.member.incarnation == 1
 
 
-async def test_a_name_used_twice_is_reported_and_nobody_flaps(
+async def test_a_name_conflict_is_reported_without_flapping(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
     """Two live agents of one name: the first stays, the second is refused."""
@@ -411,10 +411,10 @@ async def test_a_name_used_twice_is_reported_and_nobody_flaps(
                 assert agent.members["n2"].health is Health.ALIVE
 
 
-async def test_a_paused_agent_hears_its_mail_before_its_clock(
+async def test_a_paused_agent_handles_messages_before_timers(
     autojump_clock: Clock,
 ) -> None:
-    """Time jumps by five seconds with all acks waiting: nobody is suspected."""
+    """Time jumps by five seconds with all acks queued, and no member is suspected."""
     network = MemoryNetwork()
     async with cluster(4, network.open_port) as agents, agents[0].subscribe() as events:
         suspicions: list[MembershipEvent] = []
@@ -435,11 +435,11 @@ async def test_a_paused_agent_hears_its_mail_before_its_clock(
         assert suspicions == []
 
 
-async def test_where_only_datagrams_are_blocked_nobody_is_suspected(
+async def test_blocked_datagrams_cause_no_suspicion(
     autojump_clock: Clock,
     network: MemoryNetwork,
 ) -> None:
-    """All datagrams are lost for a minute: streams show that everybody is there."""
+    """All datagrams are lost for a minute, and TCP probes keep all members alive."""
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         network.loss = 1.0
         await trio.sleep(60)
@@ -455,7 +455,7 @@ async def test_where_only_datagrams_are_blocked_nobody_is_suspected(
 
 
 async def until_left(events: Subscription) -> AsyncIterator[AgentEvent]:
-    """Pass events on until somebody leaves."""
+    """Forward events until a member leaves."""
     with trio.fail_after(10):
         async for event in events:
             yield event
@@ -507,7 +507,7 @@ async def test_a_slow_reader_is_told_how_much_it_lost() -> None:
 async def test_subscriptions_end_with_the_agent(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """And the agent refuses everything from then on."""
+    """The agent refuses all later calls."""
     async with AsyncExitStack() as stack:
         async with open_agent("a", open_port=network.open_port) as a:
             events = await stack.enter_async_context(a.subscribe())
@@ -519,7 +519,7 @@ async def test_subscriptions_end_with_the_agent(
             await a.leave()
 
 
-async def test_who_waits_is_told_that_the_agent_closes(
+async def test_pending_calls_fail_when_the_agent_closes(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
     """Also a task that is not of the agent's block, and so is not cancelled with it."""
@@ -564,7 +564,7 @@ async def test_arguments_that_make_no_sense_are_refused(
 
 
 async def test_a_wildcard_may_be_bound_if_something_else_is_advertised() -> None:
-    """The others hear of the advertised address."""
+    """The other members learn the advertised address."""
     async with open_agent("a", bind=("0.0.0.0", 0), advertise=("127.0.0.1", 9_999)) as a:
         assert a.address == ("127.0.0.1", 9_999)
 
@@ -626,7 +626,7 @@ async def test_a_dual_stack_agent_talks_to_members_of_both_kinds() -> None:
         assert both.distance("six") is not None
 
 
-async def test_a_listener_of_somebody_else_brings_the_streams() -> None:
+async def test_an_external_listener_supplies_the_streams() -> None:
     """The agent takes UDP at the listener's address, and reads the magic bytes itself."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     address = ("127.0.0.1", listener.socket.getsockname()[1])

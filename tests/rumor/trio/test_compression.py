@@ -52,7 +52,7 @@ async def test_compression_saves_bytes_with_keys_and_without(autojump_clock: Clo
 
 
 async def test_bombs_are_dropped_and_counted(autojump_clock: Clock) -> None:
-    """By datagram and by stream; nobody is disturbed."""
+    """This holds for datagrams and streams, and the agents keep running."""
     network = MemoryNetwork()
     bomb = bytes((COMPRESSED,)) + label("", "a") + zlib.compress(bytes(40 << 20))
     stranger = await network.open_port(("127.0.0.1", 0))

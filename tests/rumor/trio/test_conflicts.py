@@ -33,7 +33,7 @@ FLAPS = (Joined, Suspected, Recovered, Failed, Left)
 
 
 class Watch:
-    """What one agent was told, from now on."""
+    """Records the events of one agent."""
 
     def __init__(self, agent: Agent) -> None:
         self.agent = agent
@@ -90,7 +90,7 @@ class Town:
         return agent
 
     def kill(self, agent: Agent) -> None:
-        """End an agent without a word."""
+        """Stop an agent without leaving."""
         self._scopes[agent.address].cancel()
 
     async def _host(
@@ -111,7 +111,7 @@ class Town:
 
 @pytest.fixture
 async def town(nursery: trio.Nursery) -> Town:
-    """A town without anybody."""
+    """An empty set of agents."""
     return Town(nursery)
 
 
@@ -121,10 +121,10 @@ async def settle(town: Town) -> tuple[Agent, list[Agent]]:
     return first, [first, *[await town.start(f"n{i}", first) for i in range(3)]]
 
 
-async def test_two_live_hosts_of_one_name_are_reported_by_both_and_nobody_flaps(
+async def test_a_name_conflict_is_reported_by_both_without_flapping(
     autojump_clock: Clock, town: Town
 ) -> None:
-    """At most once in 30 s; the first owner stays; whoever looks later is told as well."""
+    """It is reported at most every 30 s and to new subscribers; the first owner stays."""
     first, others = await settle(town)
     owner = await town.start("x", first)
     await trio.sleep(10)
@@ -222,7 +222,7 @@ async def test_who_looks_when_the_rival_has_gone_is_told_of_no_conflict(
 async def test_a_restart_under_the_same_name_at_another_address_takes_it_over(
     autojump_clock: Clock, town: Town, changes: int
 ) -> None:
-    """As soon as the old address is held to be dead, whatever the old incarnation was."""
+    """This happens once the old address is declared dead, whatever its incarnation was."""
     first, others = await settle(town)
     old = await town.start("x", first)
     for number in range(changes):

@@ -64,7 +64,7 @@ async def cluster(
 
 
 def all_alive(agents: list[Agent]) -> bool:
-    """Whether everybody holds everybody alive."""
+    """Return True if all agents list each other as alive."""
     return all(m.health is Health.ALIVE for a in agents for m in a.members.values())
 
 
@@ -78,7 +78,7 @@ async def test_agents_with_the_same_key_find_each_other(clock: Clock, open_port:
 
 
 @pytest.mark.parametrize("keyring", [None, Keyring(NEW)], ids=["no key", "another key"])
-async def test_who_has_not_the_key_stays_outside(
+async def test_an_agent_without_the_key_cannot_join(
     clock: Clock, open_port: OpenPort, keyring: Keyring | None
 ) -> None:
     """In neither direction does a stream or a datagram count; both sides refuse at once."""
@@ -98,7 +98,7 @@ async def test_who_has_not_the_key_stays_outside(
 async def test_plain_datagrams_and_streams_are_refused_and_counted(
     clock: Clock, open_port: OpenPort
 ) -> None:
-    """Well formed and of the same cluster, but not sealed: a farewell in another's name."""
+    """A well-formed but unencrypted leave message in another member's name is refused."""
     port = await open_port(("127.0.0.1", 0))
     async with cluster([Keyring(OLD), Keyring(OLD)], open_port) as (a, b):
         port.send_nowait(
@@ -171,7 +171,7 @@ class SnapshotWriter:
 
 
 async def test_recordings_of_a_whole_life_change_nothing(autojump_clock: Clock) -> None:
-    """A member's farewell played again after its return, to those who heard it: it stays alive."""
+    """A member stays alive if its old leave message is replayed after its return."""
     recorder = SnapshotWriter()
     rings = [Keyring(OLD) for _ in range(3)]
     async with cluster(rings, recorder.open_port) as agents:
@@ -196,7 +196,7 @@ async def test_recordings_of_a_whole_life_change_nothing(autojump_clock: Clock) 
 
 
 async def test_a_restarted_agent_is_heard_within_a_second(autojump_clock: Clock) -> None:
-    """Without leaving, without seeds: by its own datagrams, and those of whoever looks for it."""
+    """This works without a leave and without seeds, in both directions."""
     network = MemoryNetwork()
     address = ("127.0.0.1", 9_999)
     async with cluster([Keyring(OLD) for _ in range(3)], network.open_port) as agents:
@@ -280,7 +280,7 @@ async def test_doing_without_keys_is_said_once(
     keyring: Keyring | None,
     lines: int,
 ) -> None:
-    """As a warning, when the agent opens."""
+    """The agent logs one warning when it opens."""
     with caplog.at_level(logging.WARNING, "rumor"):
         opened = open_agent("a", open_port=MemoryNetwork().open_port, keyring=keyring)
         async with opened:

@@ -35,7 +35,7 @@ async def read(events: Subscription, seconds: float) -> list[tuple[str, bytes]]:
 async def test_an_event_reaches_everybody_once_and_latecomers_too(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """A tenth of the datagrams is lost; two equal events are two; the newcomer hears of both."""
+    """With 10 % loss two equal events are both delivered, also to a late joiner."""
     network = MemoryNetwork(Random(1), loss=0.1)
     async with AsyncExitStack() as stack:
         agents = []

@@ -59,9 +59,9 @@ async def cluster(
 
 
 async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[list[bytes]], int]:
-    """Rotate while each agent tells the others something again and again; return what they heard.
+    """Rotate the key while all agents send events; return the delivered events.
 
-    And how many accusations anybody heard of meanwhile.
+    Also return the number of accusations during the rotation.
     """
     heard: list[list[bytes]] = [[] for _ in agents]
     accusations = 0
@@ -103,8 +103,8 @@ def clock(request: pytest.FixtureRequest) -> Clock:
     return Clock(autojump_threshold=0) if request.param == "memory" else Clock(rate=1)
 
 
-async def test_the_key_is_changed_everywhere_and_nobody_notices(clock: Clock) -> None:
-    """All hold the new key only; every event got through; nobody was suspected."""
+async def test_a_key_rotation_causes_no_disruption(clock: Clock) -> None:
+    """All agents have only the new key, every event arrived, and no member was suspected."""
     rings = [Keyring(OLD) for _ in range(5)]
     open_port = open_sockets if clock.rate else MemoryNetwork().open_port
     async with cluster(rings, open_port, Config.local()) as agents:
@@ -131,8 +131,8 @@ async def test_the_list_counts_who_holds_what(autojump_clock: Clock) -> None:
         assert OLD.decode() not in repr(report)
 
 
-async def test_whoever_would_be_cut_off_stops_the_order(autojump_clock: Clock) -> None:
-    """To use what not all hold, or to remove what somebody uses: nothing is changed."""
+async def test_a_change_that_would_lock_out_a_member_is_refused(autojump_clock: Clock) -> None:
+    """Using a key that some lack, or removing one in use, changes nothing."""
     rings = [Keyring(OLD), Keyring(OLD, NEW), Keyring(OLD, NEW)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
         with pytest.raises(KeysIncomplete, match=r"n0 would be cut off.*nothing was changed"):
@@ -245,7 +245,7 @@ def test_an_older_order_that_comes_late_is_not_obeyed() -> None:
     [b"", b"?", b"i", b"ishort", b"u" + b"x" * 32, b"r" + bytes.fromhex(fingerprint(OLD))],
 )
 def test_an_order_that_makes_no_sense_changes_nothing(payload: bytes) -> None:
-    """And is answered with the reason, cut to a length that fits."""
+    """The answer has the reason, truncated to fit."""
     ring = Keyring(OLD)
     keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]
     answer = keys.obey(order(1, payload))

@@ -19,7 +19,7 @@ from rumor.wire.codec import Wire
 SETTINGS = {
     "probe_interval": 0.4,
     "probe_timeout": 0.2,
-    "suspicion_multiplier": 60.0,  # whoever accuses the sleeper is patient
+    "suspicion_multiplier": 60.0,  # suspicions of the paused process last long
     "stream_probe": False,
 }
 
@@ -53,7 +53,7 @@ class Trap:
         self.victim: int | None = None
         self.sprung = trio.Event()
         self.requests = 0
-        """How often the victim has asked somebody else to ping for it."""
+        """The number of indirect probes that the paused process has requested."""
 
     async def open_port(
         self, bind: Address, *, listener: trio.abc.Listener[trio.abc.Stream] | None = None
@@ -94,7 +94,7 @@ class TrappedPort:
 
 
 async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() -> None:
-    """It accuses nobody when it wakes up, counts no failed probe, and does not even ask helpers."""
+    """After the pause it suspects no member, counts no failed probe, and asks no helpers."""
     trap, config = Trap(), Config(**SETTINGS)  # type: ignore[arg-type]
     with ExitStack() as stack:
         async with (

@@ -92,7 +92,7 @@ async def test_a_query_lasts_as_long_as_serfs_or_as_is_said(autojump_clock: Cloc
 
 
 async def test_acknowledgements_tell_who_got_the_query(autojump_clock: Clock) -> None:
-    """Whether or not it has anything to say."""
+    """A member acknowledges a query even if it does not answer it."""
     async with cluster(4, MemoryNetwork().open_port) as agents:
         async with agents[3].query("hello", b"hi", acks=True, tags={"role": "web"}) as poll:
             answers = [response.source async for response in poll]
@@ -113,7 +113,7 @@ async def test_relays_bring_answers_that_get_lost(autojump_clock: Clock) -> None
 
 
 async def test_nonsense_and_too_much_are_refused(autojump_clock: Clock) -> None:
-    """With a sentence that says that nobody was asked."""
+    """The error says that the query was not sent."""
     port = MemoryNetwork().open_port
     async with open_agent("a", open_port=port, config=Config(queries_max=1)) as agent:
         nonsense: list[tuple[Any, Any, dict[str, Any]]] = [
@@ -150,7 +150,7 @@ async def test_nonsense_and_too_much_are_refused(autojump_clock: Clock) -> None:
 
 
 async def test_a_poll_ends_with_its_agent(autojump_clock: Clock) -> None:
-    """Whoever waits for answers is not left waiting, and a late answer says that it is late."""
+    """Waiting callers are woken, and a late answer is reported as late."""
     async with open_agent("a", open_port=MemoryNetwork().open_port) as agent:
         async with agent.subscribe() as events, trio.open_nursery() as nursery:
             seen: list[str] = []
@@ -170,7 +170,7 @@ async def test_a_poll_ends_with_its_agent(autojump_clock: Clock) -> None:
 
 
 async def first_question(events: Any) -> AsyncIterator[Question]:
-    """Read until somebody asks."""
+    """Read events until a query arrives."""
     async for event in events:
         if isinstance(event, Question):
             yield event

@@ -129,7 +129,7 @@ async def test_members_with_one_name_for_all_find_each_other(
 async def test_one_bad_seed_does_not_hold_up_the_others(
     autojump_clock: Clock, names: Names, run: Any, other: str
 ) -> None:
-    """Whether its name is unknown, its DNS server silent, or its address unused."""
+    """The seed's name may be unknown, its DNS server silent, or its address unused."""
     async with run("a", "10.0.0.1") as a:
         began = trio.current_time()
         async with run("b", "10.0.0.2", (other, PORT), a.address) as b:
@@ -176,7 +176,7 @@ async def test_seeds_that_lead_only_to_the_agent_itself_are_reported(
 async def test_an_agent_recognises_itself_at_another_address(
     autojump_clock: Clock, run: Any
 ) -> None:
-    """As behind NAT; that is no join either."""
+    """This happens behind NAT, and does not count as a join."""
     async with run("a", "10.0.0.1", advertise=("192.0.2.1", PORT)) as a:
         assert 0 == await a.join([("10.0.0.1", PORT)])
         assert {"a"} == set(a.members)

@@ -56,7 +56,7 @@ async def in_file(path: Path, names: set[str]) -> None:
 
 
 def living(agent: Agent) -> set[str]:
-    """Who is alive, as this agent sees it."""
+    """Return the members that this agent lists as alive."""
     return {m.name for m in agent.members.values() if m.health is Health.ALIVE}
 
 
@@ -73,7 +73,7 @@ class Town:
     async def run(
         self, name: str, *, seeds: bool = False, again: bool = False
     ) -> AsyncIterator[Agent]:
-        """Run one of them; only with `seeds` it is told of another."""
+        """Run one member, optionally with seeds."""
         async with open_agent(
             name,
             bind=self.addresses[name],
@@ -101,7 +101,7 @@ async def boot(town: Town, stack: AsyncExitStack) -> dict[str, Agent]:
 async def test_a_whole_cluster_comes_back_one_by_one_without_seeds(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """All are down at once; the first to come back finds nobody, and is found."""
+    """After a full outage the first member finds no peer, and the later ones find it."""
     town = Town(tmp_path, 6)
     async with AsyncExitStack() as stack:
         await boot(town, stack)
@@ -115,10 +115,10 @@ async def test_a_whole_cluster_comes_back_one_by_one_without_seeds(
         assert {a.members[a.name].incarnation for a in again} == {1}
 
 
-async def test_a_restarted_member_is_believed_at_once_and_nobody_fails(
+async def test_a_restarted_member_is_accepted_at_once(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """Its incarnation is larger than that of its earlier life, or of its grave."""
+    """Its incarnation exceeds that of its previous run and of its tombstone."""
     town = Town(tmp_path, 4)
     async with AsyncExitStack() as stack, AsyncExitStack() as short:
         agents = {
@@ -212,7 +212,7 @@ async def test_a_member_that_remembers_more_than_its_cluster_hears_what_is_new(
 async def test_the_departed_and_the_forgotten_are_not_asked(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """The failed are: they may be back. What nobody has heard of for long is forgotten."""
+    """Failed members are contacted because they may be back, until they are reaped."""
     town = Town(tmp_path, 5)
     async with AsyncExitStack() as stack:
         agents = await boot(town, stack)
@@ -239,7 +239,7 @@ async def test_the_departed_and_the_forgotten_are_not_asked(
 async def test_seeds_outlast_any_number_of_members_that_are_gone(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """A hundred members of an earlier life, nobody there: whoever comes at a seed is found."""
+    """A member at a seed is found although a hundred remembered members are gone."""
     town = Town(tmp_path, 2)
     file = SnapshotFile(tmp_path / "n1", cluster="default", name="n1")
     file.append([(1, f"gone{number}", "10.9.9.9", number + 1) for number in range(100)])
@@ -252,7 +252,7 @@ async def test_seeds_outlast_any_number_of_members_that_are_gone(
 async def test_an_agent_that_is_cancelled_writes_down_whom_it_knows(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """As one does that ends by itself: it is how most programs end."""
+    """Most programs end by cancellation, so it must save like a normal exit."""
     town = Town(tmp_path, 2)
     with trio.CancelScope() as program:
         async with town.run("n0"), town.run("n1", seeds=True):
@@ -265,7 +265,7 @@ async def test_an_agent_that_is_cancelled_writes_down_whom_it_knows(
 async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """As by a timeout round `leave`, or by the end of the agent itself."""
+    """The cancellation may come from a timeout around `leave`, or from the agent's end."""
     town = Town(tmp_path, 2)
     async with town.run("n0"), town.run("n1", seeds=True) as n1:
         recorder = n1._snapshot

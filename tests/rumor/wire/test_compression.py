@@ -32,7 +32,7 @@ GOSSIP = [encode(Alive(f"member-{i}", ("10.0.0.1", i + 1), 0, b"")) for i in ran
 @settings(max_examples=100)
 @given(st.binary(max_size=2_000), st.integers(1, 30))
 def test_what_is_packed_comes_out_and_is_shorter(data: bytes, times: int) -> None:
-    """Or is left alone."""
+    """Data that would not shrink stays uncompressed."""
     data *= times
     packed = compress(data)
 
@@ -42,7 +42,7 @@ def test_what_is_packed_comes_out_and_is_shorter(data: bytes, times: int) -> Non
 
 
 def test_both_kinds_are_read_by_everybody() -> None:
-    """Whoever compresses reads plain bytes, and the other way round."""
+    """Agents with and without compression understand each other."""
     push = Push(tuple(Peer(f"member-{i}", ("10.0.0.1", 1)) for i in range(100)))
     for writer in (PLAIN, COMPRESSING):
         for reader in (PLAIN, COMPRESSING):

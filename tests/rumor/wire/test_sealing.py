@@ -1,4 +1,4 @@
-"""Sealed datagrams and frames: who is heard, who is not, and how often."""
+"""Tests of encrypted datagrams and frames: authentication and replay protection."""
 
 from __future__ import annotations
 
@@ -58,22 +58,22 @@ def packet_reader(at: Sealer, sender: Sealer, reader: Sealer) -> Sealer:
 
 
 def acquainted() -> tuple[Sealer, Sealer]:
-    """Two processes that have heard each other."""
+    """Two processes that have completed the challenge."""
     one, two = guard(1), guard(2)
     deliver(one, two, b"hello", A, B)
     deliver(two, one, b"hello", B, A)
     return one, two
 
 
-def test_a_first_word_is_challenged_and_then_heard_once() -> None:
+def test_a_first_datagram_is_challenged_and_then_accepted_once() -> None:
     """Neither knows the other; the datagram comes through by itself."""
     one, two = guard(1), guard(2)
 
     assert deliver(one, two, b"hello", A, B) == [b"hello"]
 
 
-def test_whoever_was_heard_is_answered_without_a_challenge() -> None:
-    """The reader knows the sender from the first word on."""
+def test_a_known_sender_is_answered_without_a_challenge() -> None:
+    """The reader knows the sender after its first datagram."""
     one, two = guard(1), guard(2)
     deliver(one, two, b"ping", A, B)
 
@@ -88,7 +88,7 @@ def test_the_overhead_is_what_is_said() -> None:
     assert len(two.seal(b"", A)) == OVERHEAD_BYTES
 
 
-def test_a_datagram_is_heard_once() -> None:
+def test_a_datagram_is_accepted_once() -> None:
     """A recording is refused, at once and after any number of others."""
     one, two = acquainted()
     packets = [one.seal(bytes([i]), B) for i in range(50)]
@@ -99,8 +99,8 @@ def test_a_datagram_is_heard_once() -> None:
             two.open(packet, A)
 
 
-def test_a_recorded_first_word_is_heard_no_second_time() -> None:
-    """Played again it is challenged again, and nobody answers the challenge twice."""
+def test_a_replayed_first_datagram_is_not_accepted() -> None:
+    """A replay is challenged again, and the sender answers a challenge only once."""
     one, two = guard(1), guard(2)
     first = one.seal(b"hello", B)
     challenge = two.open(first, A)
@@ -116,7 +116,7 @@ def test_a_recorded_first_word_is_heard_no_second_time() -> None:
 
 
 def test_what_is_meant_for_one_member_is_not_believed_by_another() -> None:
-    """A recording of what A told B, played to C, is challenged, not read."""
+    """A datagram from A to B that is replayed to C is challenged, not read."""
     one, two = acquainted()
     other = guard(3)
     deliver(one, other, b"hello", A, C)
@@ -218,7 +218,7 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
 @example(b"")
 @example(b"\2" + bytes(60))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
-    """And are never taken for data."""
+    """Random bytes are never accepted as data."""
     one = guard(1)
     for source in (A, B):
         with pytest.raises(NotAuthentic):
@@ -230,7 +230,7 @@ def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
 @settings(max_examples=100)
 @given(st.binary(max_size=80))
 def test_whatever_a_key_sealed_raises_nothing_but_protocol_error(plain: bytes) -> None:
-    """Somebody with a key and without manners does no harm."""
+    """Invalid data from a sender that has the key does no harm."""
     ring, nonce = Keyring(KEY), bytes(12)
     sealed = ring.encrypt(nonce, plain, b"rumor 2\0datagram\0c\0")
     one = guard(1)
@@ -241,7 +241,7 @@ def test_whatever_a_key_sealed_raises_nothing_but_protocol_error(plain: bytes) -
 @settings(max_examples=100)
 @given(st.lists(st.integers(0, 3 * WINDOW), max_size=60))
 def test_the_window_takes_each_counter_once(counters: list[int]) -> None:
-    """And nothing that lies further behind than it reaches."""
+    """Counters older than the window are refused."""
     window, taken = Window(), set[int]()
     for counter in counters:
         expected = counter not in taken and counter > max(taken, default=0) - WINDOW

@@ -49,7 +49,7 @@ def run(agent: Agent, capsys: Capture) -> Run:
 
 @pytest.fixture
 def taken() -> Iterator[str]:
-    """An address where somebody listens already."""
+    """An address whose port is in use."""
     with socket.socket() as listener:
         listener.bind((HOST, 0))
         listener.listen()
@@ -57,7 +57,7 @@ def taken() -> Iterator[str]:
 
 
 def free() -> str:
-    """Return an address where nobody listens at this moment."""
+    """Return an address whose port is currently free."""
     with socket.socket() as probe:
         probe.bind((HOST, 0))
         return f"{HOST}:{probe.getsockname()[1]}"
@@ -189,8 +189,8 @@ async def test_a_watcher_sees_what_comes(run: Run, agent: Agent) -> None:
 # Failures.
 
 
-def test_an_agent_that_does_not_answer_is_told_in_one_line(capsys: Capture) -> None:
-    """Status 4, and what to do."""
+def test_an_unreachable_agent_is_reported_in_one_line(capsys: Capture) -> None:
+    """The status is 4, and the line gives advice."""
     address = free()
 
     status = main(["members", "--agent", address])
@@ -202,8 +202,8 @@ def test_an_agent_that_does_not_answer_is_told_in_one_line(capsys: Capture) -> N
     assert err.count("\n") == 1
 
 
-def test_a_taken_port_is_told_in_one_line(taken: str) -> None:
-    """Status 3, and which address it was."""
+def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
+    """The status is 3, and the line names the address."""
     status, line = refusal("--dev", "--bind", taken)
 
     assert status == 3
@@ -238,8 +238,8 @@ async def test_a_directory_of_another_is_told_in_one_line(
         assert str(tmp_path) in line
 
 
-def test_addresses_to_join_at_which_nobody_answers_are_told_in_one_line() -> None:
-    """Status 3, after the time that was given, and the addresses."""
+def test_unreachable_join_addresses_are_reported_in_one_line() -> None:
+    """The status is 3 after the timeout, and the line names the addresses."""
     nobody = free()
 
     status, line = refusal("--bind", free(), "--join", nobody, "--join-timeout", "0.5")
@@ -250,7 +250,7 @@ def test_addresses_to_join_at_which_nobody_answers_are_told_in_one_line() -> Non
 
 
 async def test_servers_that_start_together_find_each_other(tmp_path: Path, capsys: Capture) -> None:
-    """Each names only the next one, in a ring: nobody has to be first."""
+    """Each names only the next one in a ring, so the order of starts does not matter."""
     names = ("n1", "n2", "n3")
     ports = {name: free() for name in names}
     agents = [
@@ -278,7 +278,7 @@ async def test_servers_that_start_together_find_each_other(tmp_path: Path, capsy
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_an_agent_leaves_at_a_signal(number: signal.Signals) -> None:
-    """It says where it listens, and that it stops; status 0, for that is what it was told."""
+    """It logs its address and its shutdown, and exits with status 0."""
     address = free()
     with start("--dev", "--bind", address) as process:
         try:

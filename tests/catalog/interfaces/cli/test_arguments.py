@@ -152,7 +152,7 @@ def test_a_server_is_told_where_it_meets_others(kind: str) -> None:
 
 
 def test_a_dev_agent_is_one_server_in_memory() -> None:
-    """Without any other flag it needs nobody and keeps nothing."""
+    """It needs no other flag, no peers and no disk."""
     config = configure(parse(["agent", "--dev"])).config
 
     assert (config.server, config.bootstrap_expect, config.data_dir) == (True, 1, None)
@@ -180,7 +180,7 @@ def test_compact_json_is_one_line(capsys: Capture) -> None:
 
 
 def test_a_program_that_is_not_there_is_not_waited_for(capsys: Capture) -> None:
-    """Status 127, as of a shell; nobody was asked for the lock."""
+    """The status is 127, as in a shell, and the lock is never requested."""
     assert 127 == main(["lock", "key", "no-such-program"])
     assert "nothing was locked" in capsys.readouterr().err
 

@@ -96,14 +96,14 @@ def test_a_file_says_all_there_is_to_say():
         ("name = 'a'\n[[service]]\nname = 'w'\n[[service]]\nname = 'w'", "two services"),
     ],
 )
-def test_what_makes_no_sense_is_named(text, says):
+def test_an_invalid_setting_is_named(text, says):
     """Nothing is misspelled in silence."""
     with pytest.raises(ConfigError, match=says):
         parse_settings(text)
 
 
 def test_the_file_is_named(tmp_path: Path):
-    """Whether it is missing, no TOML, or no text."""
+    """The error names a file that is missing, not TOML, or not text."""
     for content in (None, b"name =", b"\xff"):
         path = tmp_path / "agent.toml"
         if content is not None:
@@ -121,7 +121,7 @@ def test_what_needs_a_restart_is_listed():
 
 
 def test_gossip_between_data_centres_begins_with_settings_of_its_own():
-    """What the file leaves out is as for a WAN, not as for a LAN."""
+    """Omitted settings get the WAN defaults, not the LAN ones."""
     config = parse_settings('name = "s1"\n[gossip_wan]\nprobe_interval = 4.5').config
 
     assert evolve(rumor.Config.wan(), probe_interval=4.5) == config.gossip_wan

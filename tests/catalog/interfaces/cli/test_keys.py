@@ -83,7 +83,7 @@ async def test_many_large_keys_are_imported_in_parts(
     assert 135 == len(await agent.keys())
 
 
-async def test_what_is_no_export_is_not_imported(run: Run, agent: Agent, tmp_path: Path) -> None:
+async def test_an_invalid_export_is_not_imported(run: Run, agent: Agent, tmp_path: Path) -> None:
     """One line, status 2, and nothing is written."""
     path = tmp_path / "keys.json"
     for text in ("{}", "[1]", '[{"key": "k"}]', '[{"key": "k", "value": "?"}]', "no JSON"):
@@ -96,7 +96,7 @@ async def test_what_is_no_export_is_not_imported(run: Run, agent: Agent, tmp_pat
 
 
 async def test_values_come_from_files_and_as_base64(run: Run, agent: Agent, tmp_path: Path) -> None:
-    """And go out as base64, or all under a prefix at once."""
+    """They can be printed as base64, and for a whole prefix."""
     path = tmp_path / "value"
     path.write_bytes(b"from a file")
     assert 0 == (await run("kv", "put", "a/1", f"@{path}"))[0]
@@ -111,7 +111,7 @@ async def test_values_come_from_files_and_as_base64(run: Run, agent: Agent, tmp_
 
 
 async def test_a_session_is_begun_listed_renewed_used_and_ended(run: Run, agent: Agent) -> None:
-    """A key that it holds is nobody else's, and is free once it has ended."""
+    """The session holds a key exclusively until it ends."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     first, second = [
         (await run("session", "create", "--ttl", "20", "--lock-delay", "0"))[1].strip()
@@ -219,7 +219,7 @@ async def test_services_are_registered_drained_and_removed(
 
 
 async def test_a_node_is_taken_out_of_use_and_put_back(run: Run, agent: Agent) -> None:
-    """And the command says what is out of use, and why."""
+    """The command lists what is in maintenance, with the reason."""
     await agent.register(Service("web"))
     assert 0 == (await run("maint", "--enable", "--reason", "new disk"))[0]
     assert () == (await agent.lookup("web")).instances

@@ -22,7 +22,7 @@ async def test_it_is_given_back_now_and_then(monkeypatch, autojump_clock):
 
 
 def test_what_was_freed_goes_back():
-    """Where the C library can do so; elsewhere nothing happens."""
+    """This needs support from the C library; otherwise nothing happens."""
     pieces = [bytes(100_000) for _ in range(200)]
     last = bytes(100_000)  # else the end of the heap shrinks by itself
     del pieces
@@ -31,6 +31,6 @@ def test_what_was_freed_goes_back():
 
 
 def test_a_c_library_that_cannot_is_left_alone(monkeypatch):
-    """It is an offer of glibc's only."""
+    """Only glibc has this function."""
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
     assert memory.trim() is False

@@ -83,8 +83,8 @@ async def test_the_rules_of_autopilot_are_shown_and_changed(run: Run) -> None:
     assert (2, True) == (status, "has no setting 'speed'" in errors)
 
 
-async def test_what_cannot_be_done_is_told_in_one_line(run: Run) -> None:
-    """With status 1, and what there is instead."""
+async def test_an_impossible_request_is_reported_in_one_line(run: Run) -> None:
+    """The status is 1, and the line lists the valid choices."""
     for line, says in (
         (("operator", "remove", "n9"), "there are: n1"),
         (("operator", "remove", "n1"), "the only voter"),
@@ -101,7 +101,7 @@ async def test_what_cannot_be_done_is_told_in_one_line(run: Run) -> None:
 async def test_a_snapshot_is_saved_looked_at_and_restored(
     run: Run, agent: Agent, tmp_path: Path
 ) -> None:
-    """What was written after it is gone; a damaged file changes nothing."""
+    """Later writes are gone after the restore; a damaged file changes nothing."""
     path = tmp_path / "saved"
     await agent.put("before", b"1")
     assert (await run("snapshot", "save", path))[0] == 0
@@ -138,10 +138,10 @@ async def test_keys_are_rotated(run: Run) -> None:
     assert 2 == (await run("keyring", "install", "no key!"))[0]
 
 
-async def test_who_has_left_may_be_made_to_leave_and_who_lives_may_not(
+async def test_force_leave_accepts_left_members_and_refuses_live_ones(
     run: Run, agent: Agent
 ) -> None:
-    """To ask twice does no harm."""
+    """Repeating the request is harmless."""
     async with open_catalog(
         AgentConfig("c1", bind="127.0.0.1:0", join=[agent.address], encrypt=KEYS[0])
     ) as other:
@@ -152,8 +152,8 @@ async def test_who_has_left_may_be_made_to_leave_and_who_lives_may_not(
         assert (0, "c1 is marked as left\n", "") == await run("force-leave", "c1")
 
 
-async def test_an_agent_is_told_to_leave(run: Run, agent: Agent) -> None:
-    """And does, after it has said so."""
+async def test_an_agent_leaves_on_request(run: Run, agent: Agent) -> None:
+    """The agent answers the request and leaves."""
     assert 0 == (await run("leave"))[0]
     with trio.fail_after(LIMIT_SECONDS):
         await agent.left.wait()

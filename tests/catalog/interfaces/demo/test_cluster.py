@@ -1,4 +1,4 @@
-"""What the demo stands on, with real agents: its start, its load, and a check that can fail."""
+"""Tests of the demo's startup, load and verification, with real agents."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def test_a_lost_or_altered_write_is_counted(agent: Agent, consistency: Con
 
 
 async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> None:
-    """It goes on to the next agent where one does not answer, and stops when told to."""
+    """It switches to the next agent if one does not answer, and stops on request."""
     ledger = Ledger()
     nobody = f"{HOST}:{free_port()}"
     writer = Writer("w0", ledger, lambda: [nobody, agent.address], first=0)

@@ -22,7 +22,7 @@ LIMIT_SECONDS = 90
 
 @pytest.fixture
 def environment(tmp_path: Path) -> Mapping[str, str]:
-    """Where the demo keeps its files: in a directory of our own, so that we see what is left."""
+    """An environment with a private temporary directory, so that leftover files show."""
     return os.environ | {"TMPDIR": str(tmp_path), "PYTHONWARNINGS": "error"}
 
 
@@ -84,8 +84,8 @@ def summary_of(
     return summary_of
 
 
-def test_a_cluster_recovers_from_every_blow(summary_of: Callable[..., dict[str, Any]]) -> None:
-    """Another server leads, nobody is sent to the dead, who comes back catches up."""
+def test_a_cluster_recovers_from_every_kill(summary_of: Callable[..., dict[str, Any]]) -> None:
+    """A new leader is elected, dead providers get no calls, and the old leader catches up."""
     summary = summary_of()
 
     assert (1, 3) == (summary["datacenters"], summary["servers"])
@@ -98,7 +98,7 @@ def test_a_cluster_recovers_from_every_blow(summary_of: Callable[..., dict[str, 
 def test_two_data_centres_stand_in_for_each_other(
     summary_of: Callable[..., dict[str, Any]],
 ) -> None:
-    """And each goes on by itself where they cannot."""
+    """During a partition each continues on its own."""
     summary = summary_of("--datacenters", "2")
 
     assert (2, 3) == (summary["datacenters"], summary["servers"])
@@ -117,7 +117,7 @@ def test_an_interrupted_demo_leaves_nothing(
     tmp_path: Path,
     started: list[subprocess.Popen[str]],
 ) -> None:
-    """A signal in the middle ends all processes, removes all files, and is told by the status."""
+    """A signal stops all processes, removes all files, and shows in the exit status."""
     process = subprocess.Popen(
         demo("--seconds", "60", "--datacenters", str(datacenters)),
         env=environment,
@@ -144,7 +144,7 @@ def test_a_server_that_dies_early_ends_the_demo_and_leaves_nothing(
     tmp_path: Path,
     started: list[subprocess.Popen[str]],
 ) -> None:
-    """Killed by a stranger: the demo says so in a sentence, fails, and clears away."""
+    """After an external kill the demo reports it, fails, and cleans up."""
     process = subprocess.Popen(
         demo("--seconds", "60"), env=environment, stdout=subprocess.PIPE, text=True
     )

@@ -1,4 +1,4 @@
-"""What a person sees of the demo: plain lines, or a panel that fits the terminal."""
+"""Tests of the demo's output: plain lines, or a panel that fits the terminal."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def scene() -> Scene:
 async def test_the_panel_fits_the_terminal_and_shows_the_newest(
     scene: Scene, width: int, height: int
 ) -> None:
-    """Who leads, whom the consumer sees, what happened last; old moments give way."""
+    """It shows the leader, the providers and the latest events, and drops old events."""
     output = io.StringIO()
     console = Console(file=output, width=width, height=height, color_system=None)
     console.print(Panel(console).render(scene))
@@ -86,7 +86,7 @@ def test_a_terminal_gets_the_panel(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Terminal(io.StringIO):
-    """Claims to be one."""
+    """A stream that claims to be a terminal."""
 
     def isatty(self) -> bool:
         """Claim it."""

@@ -49,7 +49,7 @@ def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], s
 async def test_a_child_runs_a_module_with_its_arguments(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
-    """What it prints arrives line by line, the last one included."""
+    """Its output arrives line by line, including the last line."""
     name = module("import sys; print(*sys.argv[1:]); print(__name__)")
     child = supervisor.start("one", name, "a", "b", piped=True)
 
@@ -71,7 +71,7 @@ async def test_a_child_that_ends_by_itself_ends_the_watch(
 async def test_a_killed_child_does_not_end_the_watch(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
-    """Who was killed on purpose is not missed."""
+    """A deliberate kill is not reported as a crash."""
     child = supervisor.start("one", module("import time; time.sleep(60)"))
     child.kill()
 
@@ -84,7 +84,7 @@ async def test_a_killed_child_does_not_end_the_watch(
 async def test_closing_ends_every_child_and_removes_the_directory(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
-    """Twice is as good as once."""
+    """Closing is idempotent."""
     child = supervisor.start("one", module("import time; time.sleep(60)"), piped=True)
     assert child.alive
     assert supervisor.directory.is_dir()
@@ -97,7 +97,7 @@ async def test_closing_ends_every_child_and_removes_the_directory(
 
 
 def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
-    """What the caller named stays; what is not empty is refused untouched."""
+    """The named directory stays; one that is not empty is refused and unchanged."""
     kept = tmp_path / "kept"
     supervisor = Supervisor.open(kept)
     (kept / "log").write_text("x")
@@ -135,8 +135,8 @@ subprocess.Popen(leash).wait()
 """
 
 
-def test_a_leash_held_by_nobody_ends_at_once(module: Callable[[str], str]) -> None:
-    """If the parent died before the leash was on, there is nobody to live for."""
+def test_a_child_without_a_parent_exits_at_once(module: Callable[[str], str]) -> None:
+    """The parent may exit before the child starts to watch it."""
     name = module("print('alive')")
     leash = [sys.executable, "-m", "catalog.interfaces.demo.leash", str(os.getppid()), name]
 

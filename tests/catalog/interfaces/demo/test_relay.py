@@ -1,4 +1,4 @@
-"""The demo's Internet on real sockets: who is heard, when, from where, and who is cut off."""
+"""Tests of the demo's WAN relay on real sockets: delivery, delay and partitions."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
 
 
 async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Place]) -> None:
-    """What is sent meanwhile arrives afterwards."""
+    """Data that is sent during the cut arrives afterwards."""
     here, there = places
     async with await here.dial(there) as near, await there.port.listener.accept() as far:
         relay.links["dc1", "dc2"].cut = True
@@ -126,8 +126,10 @@ async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Pl
         assert await far.receive_some() == b"patience"
 
 
-async def test_strangers_and_the_dead_are_hung_up_on(places: tuple[Place, Place]) -> None:
-    """Who is none of the servers is not heard; who dials a dead one learns it."""
+async def test_unknown_senders_and_stopped_servers_close_the_connection(
+    places: tuple[Place, Place],
+) -> None:
+    """Unknown senders are refused, and so are connections to a stopped server."""
     here, there = places
     async with await trio.open_tcp_stream(*there.gate, local_address="127.0.0.1") as stream:
         assert await stream.receive_some() == b""
@@ -139,7 +141,7 @@ async def test_strangers_and_the_dead_are_hung_up_on(places: tuple[Place, Place]
 async def test_what_leaves_a_data_centre_is_counted(
     relay: Relay, places: tuple[Place, Place]
 ) -> None:
-    """For whoever sent it, also when it is lost; not what stays inside."""
+    """Traffic counts for its sender even if it is lost; local traffic does not count."""
     here, there = places
     relay.links["dc1", "dc2"].cut = True
     here.port.send_nowait(b"12345", there.gate)

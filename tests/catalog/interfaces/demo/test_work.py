@@ -46,7 +46,7 @@ def test_words_are_counted_without_regard_to_case() -> None:
 
 
 def test_a_text_without_words_has_none() -> None:
-    """Nothing is the most frequent word of nothing."""
+    """An empty text has no most frequent word."""
     assert {"words": 0, "distinct": 0, "favourite": ""} == count_words("1 2 3")
 
 
@@ -70,7 +70,7 @@ def test_a_provider_counts_what_it_is_sent(server: WordServer) -> None:
 def test_a_provider_answers_everything(
     server: WordServer, method: str, path: str, headers: dict[str, str], status: int
 ) -> None:
-    """What it cannot do gets a status and a sentence, and costs it nothing."""
+    """Invalid requests get an error status and a message."""
     connection = http.client.HTTPConnection(*server.address, timeout=5)
     connection.putrequest(method, path)
     for name, value in headers.items():
@@ -98,7 +98,7 @@ async def test_a_consumer_counts_right_answers_wrong_ones_and_failures(server: W
 
 
 async def test_a_consumer_takes_providers_in_turn() -> None:
-    """Nobody is left out."""
+    """Every provider gets calls."""
     consumer = Consumer(healthy=(instance(1, "a"), instance(2, "b")))
 
     chosen = [(await consumer.choose()).service.id for _ in range(4)]
@@ -180,7 +180,7 @@ async def test_a_witness_blames_whom_it_should() -> None:
 
 
 def test_a_verdict_says_how_long_each_recovery_took() -> None:
-    """Where all is well, in five lines; of what was not tried it says nothing."""
+    """A successful run prints five lines, and omits the phases that did not run."""
     summary = Summary(
         ok=True, failover_s=1.5, provider_removed_s=2.5, node_removed_s=3.5, catch_up_s=0.5
     )

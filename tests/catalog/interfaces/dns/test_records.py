@@ -32,7 +32,7 @@ def read(data: bytes) -> dns.message.Message:
 
 @pytest.mark.parametrize("size_max", [512, 1232, 4096, 65535])
 def test_each_answer_comes_with_the_addresses_of_its_target(size_max):
-    """What does not fit is left out together, and TC says so."""
+    """An answer that does not fit is omitted with its addresses, and TC is set."""
     data = to_wire(Message(1, 0x8000, QUESTION, map(srv, range(2000))), size_max=size_max)
     found = read(data)
 

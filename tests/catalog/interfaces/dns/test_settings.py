@@ -33,7 +33,7 @@ def test_without_settings_it_answers_as_consul():
         {"recursor_timeout": 0},
     ],
 )
-def test_what_makes_no_sense_is_refused(wrong):
-    """With the setting's name."""
+def test_an_invalid_setting_is_refused(wrong):
+    """The error names the setting."""
     with pytest.raises(ConfigError, match=next(iter(wrong)).rstrip("s")):
         DnsSettings(**wrong)

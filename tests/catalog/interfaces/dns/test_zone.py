@@ -52,7 +52,7 @@ def test_addresses_keep_their_order_and_are_unique(zone):
 
 
 def test_a_host_name_is_an_alias(zone):
-    """A CNAME record cannot stand beside addresses."""
+    """A CNAME record cannot coexist with address records."""
     alias, direct = Endpoint("a", "www.example.org"), Endpoint("b", "10.0.0.1")
 
     assert ["web.service.consul. 0 IN CNAME www.example.org."] == texts(

@@ -55,7 +55,7 @@ async def test_the_size_of_a_list_is_limited(monkeypatch):
 
 
 def test_an_error_is_plain_text():
-    """Browsers are told not to guess its type."""
+    """A header stops browsers from guessing its type."""
     response = error_response(HttpError(413, "too much"))
 
     assert (413, b"too much") == (response.status_code, response.body)
