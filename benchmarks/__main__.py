@@ -8,9 +8,9 @@ import sys
 BENCHMARKS = {
     "compare": "writes and reads beside hashicorp/raft; the default",
     "throughput": "durable operations per second by callers and size, beside peers",
-    "latency": "what one caller waits, beside a bare sync and a bare round trip",
+    "latency": "latency of one caller, compared with a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
-    "failover": "SIGKILL of the leader under load; and elections that nobody asked for",
+    "failover": "SIGKILL of the leader under load, and spurious elections",
     "growth": "what grows with the log, the cluster, the payload and the snapshot",
     "core": "the Raft core alone: three servers in one thread, no input or output",
     "wire": "messages as bytes, beside cbor2",

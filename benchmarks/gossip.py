@@ -39,7 +39,7 @@ HERE = Path(__file__).resolve().parent
 CROWD = 10
 TIMEOUT = 90.0
 HEADER_BYTES = 28
-"""Of IP and UDP, on each datagram."""
+"""The size of the IP and UDP headers of a datagram."""
 
 
 class Host:

@@ -37,7 +37,7 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--callers", default="1,16,256,1024")
     parser.add_argument("--size", default="128,1024")
     parser.add_argument("--runs", default="3")
-    parser.add_argument("--trials", default="20", help="of the failover")
+    parser.add_argument("--trials", default="20", help="trials of the failover")
     parser.add_argument("--calm", default="600", help="seconds of full load without a fault")
     parser.add_argument("--full", action="store_true", help="the largest sizes of `growth`")
     parser.add_argument("--output", type=Path, help="the page; by default it is printed")

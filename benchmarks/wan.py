@@ -185,8 +185,8 @@ def main(argv: list[str] | None = None) -> None:
     """Measure and print."""
     parser = parser_for(__doc__)
     parser.add_argument("--delay", type=float, default=40.0, metavar="MS", help="one way")
-    parser.add_argument("--runs", type=int, default=100, help="of each latency")
-    parser.add_argument("--kills", type=int, default=10, help="of the provider")
+    parser.add_argument("--runs", type=int, default=100, help="samples for each latency")
+    parser.add_argument("--kills", type=int, default=10, help="kills of the provider")
     parser.add_argument("--seconds", type=float, default=60.0, help="at rest")
     options = parser.parse_args(argv)
     progress = Progress(4)

@@ -1,7 +1,7 @@
 """One seed for the whole run, printed first: the same seed gives the same run.
 
-The seed is computed from the code, so everybody who runs the tests of one commit runs the same
-random cases. Set QUORUMKIT_SEED to try others.
+The seed is computed from the code, so every test run of one commit uses the same random cases. Set
+QUORUMKIT_SEED to try others.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
 
 
 def test_a_benchmark_of_another_name_is_refused_with_the_list():
-    """Status 2, as for any command line that makes no sense."""
+    """The status is 2, as for any invalid command line."""
     line = [sys.executable, "-m", "benchmarks", "everything"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
 

@@ -22,7 +22,7 @@ def test_every_page_has_a_place_in_the_site():
 
 
 def test_the_site_is_built_without_a_warning(tmp_path):
-    """Where the group `docs` is installed: it takes its time, so the usual run leaves it out."""
+    """This needs the dependency group `docs`, and is skipped without it."""
     pytest.importorskip("sphinx", reason="pip install --group docs")
     line = [sys.executable, "-m", "sphinx", "-n", "-W", "-q", str(DOCS), str(tmp_path)]
     done = subprocess.run(line, capture_output=True, text=True, check=False)

@@ -18,7 +18,7 @@ BLOCK = r"<!-- (test|fails): (\w+\.py) -->\n```python\n(.*?)```"
 def output(tmp_path_factory):
     """Return pytest's output for all files of the page.
 
-    Of the former one seed is enough here.
+    One seed is enough for the passing files.
     """
     said = ""
     for wanted, seed in (("test", {"SIMULATE_SEED": "1"}), ("fails", {})):

@@ -201,9 +201,9 @@ def main(argv: list[str] | None = None) -> None:
     parser = parser_for(__doc__, plot=True)
     parser.add_argument("--only", type=parts, default=list(PARTS), metavar="PART,...")
     parser.add_argument("--against", choices=["etcd"], help="beside the keys over HTTP")
-    parser.add_argument("--runs", type=int, default=300, help="of each latency")
+    parser.add_argument("--runs", type=int, default=300, help="samples for each latency")
     parser.add_argument("--instances", type=int, default=100_000)
-    parser.add_argument("--callers", type=int, default=16, help="of keys, at a time")
+    parser.add_argument("--callers", type=int, default=16, help="concurrent callers for keys")
     parser.add_argument("--seconds", type=float, default=3.0, help="for each rate of keys")
     options = parser.parse_args(argv)
     progress, rows = Progress(len(options.only)), []

@@ -36,7 +36,7 @@ class Config:
             is the largest difference between the speeds of two servers' clocks, as a fraction; 0.1
             is generous. None disables leases. Reads are linearizable only while this bound holds:
             do not suspend the machines, because their clocks stand still then. A server that was
-            restarted votes for nobody for an election timeout. Needs `check_quorum`.
+            restarted grants no vote for an election timeout. Needs `check_quorum`.
         forward: a follower forwards commands to the leader instead of refusing them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.

@@ -12,7 +12,7 @@ def first_error(error: Exception) -> Exception: ...
 @overload
 def first_error(error: BaseException) -> BaseException: ...
 def first_error(error: BaseException) -> BaseException:
-    """Return the first error inside nested exception groups, or `error` if it is no group."""
+    """Return the first error in nested exception groups, or `error` if it is not a group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error

@@ -264,7 +264,7 @@ async def test_a_failure_during_exit_is_raised(callers):
 
 @by_asyncio
 async def test_a_task_that_is_cancelled_while_it_enters_leaves_nothing(callers):
-    """Nor does one that is cancelled again while it leaves."""
+    """The same holds for a task that is cancelled again while it exits."""
     steps = []
 
     @asynccontextmanager
@@ -379,7 +379,7 @@ def test_a_thread_that_cannot_begin_says_why(monkeypatch):
 
 
 def test_the_thread_ends_with_the_last_block():
-    """So that a process without blocks may fork as it likes."""
+    """A process without open context managers can therefore fork safely."""
     with threads(), threads() as callers:
         thread = callers.wait(immediate(threading.current_thread))
         with threads() as others:

@@ -74,7 +74,7 @@ def test_the_envelope_is_never_larger_than_what_the_core_reserves() -> None:
 
 
 def test_a_switch_is_on_or_off() -> None:
-    """A number is no switch, and a switch is no number."""
+    """Numbers and booleans are not interchangeable."""
     assert Config(stream_probe=False).stream_probe is False
     with pytest.raises(ConfigError, match="True or False"):
         Config(stream_probe=1)  # type: ignore[arg-type]

@@ -24,7 +24,7 @@ def test_keys_of_three_sizes_seal(size: int) -> None:
 
 
 def test_every_key_decrypts_and_the_primary_one_encrypts() -> None:
-    """So that two rings in the middle of a change of keys understand each other."""
+    """Two keyrings in the middle of a rotation can therefore communicate."""
     behind, ahead = Keyring(OLD, NEW), Keyring(NEW, OLD)
 
     assert behind.decrypt(NONCE, ahead.encrypt(NONCE, b"x", b""), b"") == b"x"
@@ -46,7 +46,7 @@ def test_a_key_that_was_removed_decrypts_nothing() -> None:
         ring.decrypt(NONCE, sealed, b"")
 
 
-def test_what_makes_no_sense_changes_nothing() -> None:
+def test_invalid_input_changes_nothing() -> None:
     """Wrong sizes, unknown keys, the primary key removed, too many keys."""
     ring = Keyring(OLD)
     for wrong in (b"", b"short", b"x" * 33):

@@ -68,9 +68,7 @@ async def test_an_agent_opens_with_its_parts() -> None:
         ("AAAAAA", "*", r"keys must be base64, as `openssl rand -base64 32` prints it$"),
     ],
 )
-def test_what_makes_no_sense_is_one_clear_error(
-    file: Path, before: str, after: str, text: str
-) -> None:
+def test_invalid_input_is_one_clear_error(file: Path, before: str, after: str, text: str) -> None:
     """It names the file, the setting, and what is allowed; never a key."""
     file.write_text(FILE.replace(before, after, 1))
     with pytest.raises(ConfigError, match=text):

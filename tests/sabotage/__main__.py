@@ -17,8 +17,8 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
     """Run the rows asked for; return 1 if one was not caught."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.sabotage",
-        description="Break one rule of the protocol at a time, in memory only, and show what "
-        "notices. A rule whose breaking nobody notices is a gap in the tests.",
+        description="Break one rule at a time, in memory only, and show what detects it. A "
+        "broken rule that goes undetected is a gap in the tests.",
     )
     parser.add_argument("name", nargs="*", default=["all"], help="rows, or all (the default)")
     parser.add_argument("--json", action="store_true", help="one JSON list instead of a table")

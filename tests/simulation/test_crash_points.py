@@ -26,7 +26,7 @@ def test_the_script_has_one_of_everything():
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_a_crash_at_any_moment_breaks_no_promise(server):
+def test_a_crash_at_any_moment_violates_no_invariant(server):
     """Nothing acknowledged is lost, no vote or term forgotten, and the script comes to its end."""
     points = [point for point in crash_points() if point.server == server]
     covered = 0

@@ -31,7 +31,7 @@ def searched(nodes, depth, **budget):
     ],
     ids=["heartbeat", "repeat", "read", "change", "protected"],
 )
-def test_two_servers_keep_every_promise_in_every_order_to_the_end(budget, depth):
+def test_two_servers_keep_all_invariants_in_every_order_to_the_end(budget, depth):
     """The whole space of a small budget: no history is left, and the longest is long."""
     search = searched(2, 100, **budget)
 
@@ -39,7 +39,7 @@ def test_two_servers_keep_every_promise_in_every_order_to_the_end(budget, depth)
     assert search.states > 2000
 
 
-def test_two_servers_keep_every_promise_up_to_depth_13_with_everything_allowed():
+def test_two_servers_keep_all_invariants_up_to_depth_13_with_everything_allowed():
     """Two timeouts each, a request, a heartbeat, a crash and a repeated message."""
     search = Search(2, Budget())
     search.run(13)
@@ -48,7 +48,7 @@ def test_two_servers_keep_every_promise_up_to_depth_13_with_everything_allowed()
     assert search.states > 100_000
 
 
-def test_three_servers_keep_every_promise_up_to_depth_11():
+def test_three_servers_keep_all_invariants_up_to_depth_11():
     """A timeout each and a crash."""
     search = searched(3, 11, crashes=1)
 
@@ -56,7 +56,7 @@ def test_three_servers_keep_every_promise_up_to_depth_11():
     assert search.states > 10_000
 
 
-def test_thrifty_rounds_keep_every_promise_up_to_depth_8():
+def test_thrifty_rounds_keep_all_invariants_up_to_depth_8():
     """An established leader of three servers gets a write and a read."""
     budget = {"requests": 1, "reads": 1, "heartbeats": 1, "timeouts": 0, "instant_disks": True}
     search = searched(3, 8, thrifty=True, leases=True, **budget)

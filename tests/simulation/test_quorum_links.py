@@ -179,7 +179,7 @@ def test_without_check_quorum_a_deaf_leader_stops_all(monkeypatch):
     assert ["a>b a>c bc, a led"] == judge([situation])
 
 
-def test_a_broken_promise_is_found(monkeypatch, capsys):
+def test_a_violation_is_found(monkeypatch, capsys):
     """It counts as an outcome, with what was broken, and as exit status 1."""
     monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
 

@@ -33,7 +33,7 @@ def data_of(whole):
     return json.loads(inner)
 
 
-def test_an_election_and_a_write_are_told_in_order(records):
+def test_an_election_and_a_write_are_reported_in_order(records):
     """Each step has a one-sentence caption."""
     story = [frame["told"] for frame in data_of(page(records, title="t"))["frames"]]
     expected = [

@@ -16,7 +16,7 @@ from quorum.testing.simulation import Faults, Report, run
 from tests.simulation.raft.__main__ import main
 
 
-def test_no_promise_is_broken_in_a_quick_sweep_and_everything_happens_in_it():
+def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
     """A sweep in which a kind of fault never happened would prove nothing about it."""
     total = Report()
     for seed in range(1, 131):
@@ -38,7 +38,7 @@ def test_no_promise_is_broken_in_a_quick_sweep_and_everything_happens_in_it():
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 4, 5])
-def test_clusters_of_other_sizes_keep_their_promises(nodes):
+def test_clusters_of_other_sizes_keep_the_invariants(nodes):
     """Even sizes and a lone server, too."""
     for seed in range(1, 9):
         report = run(seed, steps=300, nodes=nodes)

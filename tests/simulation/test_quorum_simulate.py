@@ -117,7 +117,7 @@ async def work(client):
     await client.replica.do(Jobs.claim)
 
 
-def test_states_that_differ_are_told_with_command_field_and_causes():
+def test_states_that_differ_are_reported_with_command_field_and_causes():
     """All results are alike, so there is nothing else to see."""
     said = found_in(Jobs, work)
 

@@ -161,7 +161,7 @@ def test_the_command_writes_both_forms(tmp_path, capsys, monkeypatch):
     assert promise in data_of((tmp_path / "seed-3.html").read_text())["title"]
 
 
-def test_only_seeds_that_broke_a_promise_are_written_in_a_sweep(tmp_path, capsys):
+def test_only_seeds_with_a_violation_are_written_in_a_sweep(tmp_path, capsys):
     """A sweep of thousands leaves no thousands of files."""
     assert main(["--seeds", "2", "--steps", "50", "--trace", str(tmp_path)]) == 0
     assert [] == list(tmp_path.iterdir())

@@ -25,12 +25,12 @@ def sweep() -> Report:
     return report
 
 
-def test_no_promise_is_broken(sweep: Report) -> None:
+def test_invariants_hold(sweep: Report) -> None:
     """The invariants hold under faults, and the cluster converges afterwards."""
     assert [] == [str(finding) for finding in sweep.violations]
 
 
-def test_no_promise_is_broken_by_fresh_seeds(run_seed: int) -> None:
+def test_invariants_hold_by_fresh_seeds(run_seed: int) -> None:
     """The seeds are derived from the seed of this test run."""
     for seed in (2 * run_seed + 1_000, 2 * run_seed + 1_001):
         assert [] == [str(finding) for finding in run(seed, periods=100).violations]

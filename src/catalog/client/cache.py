@@ -119,7 +119,7 @@ class KeyCache:
     def apply(self, update: KeyDelta, *, now: float) -> list[KeyChange]:
         """Take an update; return what changed in the copy, in the order of the indexes.
 
-        What is known already is skipped, so an update may come twice.
+        Known changes are skipped, so duplicate updates are harmless.
 
         Raises:
             OutOfStep: the update is of another prefix, starts later than the copy ends, or is a

@@ -39,8 +39,8 @@ class AccessConfig:
     enabled: bool = field(default=False, validator=instance_of(bool))
     """Check the token of each request; the same on all agents of a cluster in the end."""
     default_policy: str = field(default="allow", validator=_check_default)
-    """What tokens may do where no rule matches: `allow` or `deny`. It never gives access to tokens
-    and policies, nor to snapshots, which contain them."""
+    """The decision when no rule matches: `allow` or `deny`. It never gives access to tokens and
+    policies, nor to snapshots, which contain them."""
     report_only: bool = field(default=False, validator=instance_of(bool))
     """Log each request that would be denied, and carry it out. Tokens, policies and snapshots are
     protected all the same."""

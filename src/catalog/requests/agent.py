@@ -96,7 +96,7 @@ class AgentInfo:
     members: int = 0
     """The number of members that are alive, including this agent."""
     state: str = ""
-    """What the agent does or waits for, as a sentence for people."""
+    """A human-readable description of the agent's current activity."""
     instance: str = ""
     """A random text that is new after each start of the agent."""
     uptime: float = 0.0

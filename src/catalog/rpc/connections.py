@@ -350,7 +350,7 @@ async def open_connections(
 
     Args:
         cluster: agents of other clusters are refused; empty: none are.
-        name: the name of this agent; empty: a client that is no agent.
+        name: the name of this agent; empty: a client that is not an agent.
         trust: the certificates for TLS; `None`: no TLS.
         claims: the names that the other end's certificate must bear; by default none.
         source: the local address from which connections are made; `None`: any.

@@ -63,7 +63,7 @@ class MemberView:
     node_id: str = field(default="", kw_only=True, validator=check_optional_name)
     """The UUID of its node."""
     address_wan: str = field(default="", kw_only=True, validator=check_optional_name)
-    """Where other data centres reach it; empty: nowhere."""
+    """Its address for other data centres; empty if it has none."""
 
     @property
     def node(self) -> Node:

@@ -62,7 +62,7 @@ class Identity:
     `node`: write this node, read all services."""
     name: str = field(validator=check_name)
     datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
-    """Where the identity is valid; none: everywhere."""
+    """The data centres in which the identity is valid; empty means all."""
     templated: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True if Consul's clients wrote it as a templated policy, and expect to read that."""
 
@@ -92,7 +92,7 @@ class Policy:
     """The rules as they were written, in HCL or JSON."""
     description: str = field(default="", converter=clip, validator=check_text)
     datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
-    """Where the policy is valid; none: everywhere."""
+    """The data centres in which the policy is valid; empty means all."""
     rules: tuple[Rule, ...] = field(default=Factory(lambda one: parse_rules(one.text), True))
     """The rules in `text`. They are parsed once, so that all agents apply the same ones."""
     create_index: int = 0

@@ -36,7 +36,7 @@ class Form:
     def __init__(self, kind: Any) -> None:
         """Raise TypeError if values of this type cannot be deserialized."""
         parameters = getattr(kind, "__parameters__", ())
-        if parameters:  # of a generic class: any plain value
+        if parameters:  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
         self._kind = None if kind is NoneType else kind
         try:

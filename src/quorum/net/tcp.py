@@ -144,7 +144,7 @@ class TcpLinks:
 
     @property
     def address(self) -> str:
-        """Where this server listens (`host:port`), once it runs; with `listen` only."""
+        """The listening address (`host:port`) of a running server; only with `listen`."""
         if self._address is None:
             raise RuntimeError("the address is known while the server runs, and with `listen` only")
         return self._address

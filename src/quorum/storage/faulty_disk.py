@@ -160,9 +160,9 @@ class FaultyDisk:
     def survivors(self, *, sector: int = 512) -> Iterator[FaultyDisk]:
         """Yield the disks that a power cut at this moment may leave behind.
 
-        Of the data that was not synced there is all, nothing, only the last write to each file, a
-        part of that write, or all of it but one sector. Data whose sync failed is there or not. New
-        names are there or not. Removed files are gone, or all are back, or any one of them is.
+        Unsynced data may survive completely, not at all, as only the last write to each file, as a
+        part of that write, or without one sector. Data whose sync failed, and new names, may or may
+        not survive. Removed files are all gone, all back, or one of them is back.
         """
         pending = [inode.pending[-1] for inode in self._names.values() if inode.pending]
         longest = max((len(piece) for _, piece in pending if piece is not None), default=0)

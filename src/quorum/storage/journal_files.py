@@ -111,7 +111,7 @@ class JournalFiles:
         self._lock: Lock | None = None
         self._writer: SegmentWriter | None = None
         self._segments: list[SegmentSummary] = []
-        self._serial = count()  # of temporary files
+        self._serial = count()  # numbers the temporary files
 
     def load(self) -> tuple[Recovered, Report]:
         """Open the directory and read the state; after an error it is not open."""

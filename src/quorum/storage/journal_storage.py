@@ -255,7 +255,7 @@ class JournalStorage:
                 seconds=CLOSE_SECONDS_MAX,
             )
 
-    # Where calls run.
+    # Threads.
 
     async def _call(self, call: Callable[[], T]) -> T:
         """Run a call after all calls before; if it fails, this storage is unusable."""

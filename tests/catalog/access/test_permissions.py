@@ -43,7 +43,7 @@ def test_a_decision_about_a_prefix_covers_every_rule_below_it():
 
 
 def test_a_decision_names_its_rule_and_policy():
-    """So that people find out why something was denied."""
+    """This lets operators find out why a request was denied."""
     decision = permissions(Rule("key", Access.READ, "a", prefix=True)).decide(
         "key", Access.WRITE, "ab"
     )

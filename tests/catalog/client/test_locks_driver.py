@@ -115,7 +115,7 @@ async def test_a_client_without_servers_answers_from_its_copies(agents, eventual
 
 
 async def test_registrations_survive_their_agent_and_removals_too(agents, eventually, tmp_path):
-    """Of a client agent with a directory; the same name comes back with what it had."""
+    """A client agent with a data directory restarts with the same registrations."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     settings = {"join": [server.address], "data_dir": tmp_path / "c1"}
     client = await agents.start("c1", **settings)

@@ -62,7 +62,7 @@ async def test_idle_subscriptions_take_one_request_at_a_time(replica, stack, aut
 
 
 async def test_each_subscription_gets_its_own_changes(replica, stack, autojump_clock):
-    """Of services and of keys, in order."""
+    """Changes of services and of keys arrive in order."""
     web, db = await stack.follow("web"), await stack.follow("db")
     config = await stack.follow("config/", KeySubscription)
     assert () == (await anext(web)).instances
@@ -122,7 +122,7 @@ async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autoj
 
 
 async def test_large_results_come_in_parts(replica, stack, autojump_clock, monkeypatch):
-    """So that none exceeds the limit of a message."""
+    """No part may exceed the size limit of a message."""
     monkeypatch.setattr(subscriptions, "ITEMS_MAX", 10)
     for number in range(40):
         replica.do(register(f"web-{number}"))

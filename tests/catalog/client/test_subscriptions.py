@@ -102,7 +102,7 @@ async def test_a_reader_alone_asks_by_itself(script, nursery, autojump_clock):
 
 
 async def test_an_empty_service_is_a_view_too(script, web, autojump_clock):
-    """So that "complete" and "still loading" differ; index 0 is not asked for all again."""
+    """The reader can distinguish an empty service from one that is still loading."""
     script.say(View(0, "web", ()))
 
     assert View(0, "web", ()) == await anext(web)
@@ -226,7 +226,7 @@ async def test_the_time_that_an_answer_was_on_its_way_makes_it_older(script, web
     assert 3.0 == web.age
 
 
-async def test_a_view_without_its_past_is_told_also_if_it_looks_the_same(
+async def test_a_view_without_its_past_is_reported_also_if_it_looks_the_same(
     script, web, autojump_clock
 ):
     """An instance may have come and gone meanwhile; there is no silent gap."""

@@ -43,7 +43,7 @@ def free_address() -> str:
 
 
 async def test_services_follow_the_file(tmp_path, eventually):
-    """At SIGHUP and by request; what needs a restart is named, what makes no sense refused."""
+    """SIGHUP or a request reloads it; restart-only settings are named, invalid ones refused."""
     path, address = tmp_path / "agent.toml", free_address()
     write(path, address, "web db")
     with start(path) as process:

@@ -103,7 +103,7 @@ async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
 async def test_a_clients_certificate_is_no_servers(
     agents, issue, eventually, caplog, unchecked, certificate, says
 ):
-    """Nor is another server's: with it one gets no vote, and no log."""
+    """With a client's or another server's certificate an agent gets no vote and no log."""
     caplog.set_level(logging.INFO)
     first = await agents.start_server(
         "s1", bootstrap_expect=1, autopilot=RULES, **issue("s1", ROLE)

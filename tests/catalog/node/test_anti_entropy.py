@@ -128,7 +128,7 @@ async def test_what_could_not_be_written_is_written_later(catalog, anti_entropy,
 
 
 async def test_a_service_is_waited_for_until_it_is_another_one(anti_entropy, autojump_clock):
-    """Or until the time is over; without anything to compare there is no wait."""
+    """The wait also ends at its timeout, and is skipped without a service to compare."""
     before, after = Service("web", port=1), Service("web", port=2)
     await anti_entropy.register(Register(before))
     began = trio.current_time()
@@ -363,7 +363,7 @@ class KnownAgents:
 async def test_a_server_that_comes_is_compared_with_soon(
     catalog, anti_entropy, nursery, autojump_clock
 ):
-    """It may lack what the others had; one that goes is no reason."""
+    """A new server may lack entries; a server that leaves causes no comparison."""
     agents = KnownAgents()
     nursery.start_soon(anti_entropy.follow, agents)
     await anti_entropy.register(Register(Service("web")))

@@ -43,7 +43,7 @@ def synced(local: LocalState, registry: Registry, write: Write) -> Registry:
 
 
 def test_checks_alone_are_entered_with_their_owners(local: LocalState, synced: Registry) -> None:
-    """Of a service, or of the node and so of all on it; then nothing differs."""
+    """A check belongs to a service or to the node; afterwards nothing differs."""
     (instance,) = synced.lookup("web", healthy=False).instances
 
     assert ["c", "extra"] == [state.id for state in instance.checks]

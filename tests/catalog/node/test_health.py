@@ -63,7 +63,7 @@ def test_the_application_is_believed_at_once() -> None:
     assert feed(TtlCheck(9), C, P, W) == [C, P, W]
 
 
-def test_the_first_reason_for_a_critical_status_is_told() -> None:
+def test_the_first_reason_for_a_critical_status_is_reported() -> None:
     """A check begins as critical, so its first failure is no change of the status."""
     run = CheckRun.begin("c", TtlCheck(9), now=0.0)
 

@@ -238,7 +238,7 @@ def test_a_check_alone_needs_an_id_of_its_own_and_its_service(local: LocalState)
 
 
 def test_a_check_may_leave_its_service(local: LocalState) -> None:
-    """Or be replaced by one that is registered alone, and stays with the service."""
+    """A separately registered check can also replace it, and stays with the service."""
     local.register_check(TtlCheck(7, id="c"), "web", now=0.0)
     (entry,) = local.entries()
     assert (7.0, "web") == (entry.definition.ttl, entry.service.name)

@@ -34,7 +34,7 @@ def test_comparisons_come_within_their_bounds():
 
 
 def test_attempts_grow_rarer_until_one_succeeds():
-    """So that a cluster without a leader is not asked ever more."""
+    """The backoff limits the load on a cluster without a leader."""
     pace = SyncInterval(60.0, Random(1))
     gaps = [pace.next_attempt(1) for _ in range(20)]
     assert gaps[0] <= 0.5

@@ -231,7 +231,7 @@ def test_requests_and_answers_arrive_as_they_left(request_, answer):
 
 
 def test_every_request_has_a_name_and_an_example():
-    """So that none is forgotten here."""
+    """This ensures that the tests here cover every request."""
     assert set(REQUESTS.values()) == {type(request) for request, _ in EXAMPLES}
 
 
@@ -260,7 +260,7 @@ def test_few_requests_may_not_be_repeated():
         (Checks, {"status": "passing"}),
     ],
 )
-def test_nonsense_is_refused_where_it_is_made(kind, arguments):
+def test_constructors_refuse_invalid_values(kind, arguments):
     """Before anything is sent."""
     with pytest.raises((TypeError, ValueError)):
         kind(**arguments)

@@ -29,7 +29,7 @@ def test_an_event_arrives_as_it_left():
         {"name": "a", "tag": "blue"},
     ],
 )
-def test_nonsense_is_refused_where_it_is_made(nonsense):
+def test_constructors_refuse_invalid_values(nonsense):
     """Patterns that are none, or too slow, included."""
     with pytest.raises(ValueError, match=r"\w"):
         FireEvent(**nonsense)

@@ -13,7 +13,7 @@ from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 
 ATTACKS = 150
 CLOSED_SECONDS = 20.0
-"""A connection that makes no sense is closed within this time."""
+"""A connection with invalid data is closed within this time."""
 
 
 def attack(random: Random) -> bytes:

@@ -160,7 +160,7 @@ async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually
 
 
 async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents, eventually):
-    """At any agent; what makes no sense is refused with the names there are."""
+    """Any agent accepts these requests; an error lists the valid names."""
     servers = await agents.start_three(autopilot=RULES)
     client = await agents.start("c1", join=[servers["s2"].address])
     leader = await client.wait_leader()

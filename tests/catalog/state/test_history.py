@@ -52,7 +52,7 @@ def test_before_the_floor_nothing_is_known() -> None:
     st.integers(1, 5),
     st.integers(0, 30),
 )
-def test_what_is_told_is_complete(
+def test_the_history_is_complete(
     steps: list[tuple[int, str]], changes_max: int, after: int
 ) -> None:
     """Either all changes after an index, or None; several may share one entry's index."""

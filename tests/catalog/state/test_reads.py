@@ -110,7 +110,7 @@ def test_nodes_come_with_their_instances_or_without(full: Registry) -> None:
 
 
 def test_checks_come_with_where_they_belong(full: Registry) -> None:
-    """Of the node, or of a service."""
+    """Each check names its node, and its service if it has one."""
     found, index, _ = full.find(Checks())
 
     assert [("n1", None, "serfHealth"), ("n2", "web", "c")] == [

@@ -40,7 +40,7 @@ def test_whatever_an_entry_did_is_taken_back(rows, changes) -> None:
 
 
 def test_what_is_gone_has_the_index_of_the_last_end() -> None:
-    """Of any name; those that are there have their own."""
+    """All removed names share that index; existing names have their own."""
     indexes = Indexes()
     indexes.move("a", 3)
     indexes.move("b", 4)

@@ -18,12 +18,12 @@ from catalog.values.autopilot import Rules
         {"remove_lost": "yes"},
     ],
 )
-def test_rules_that_make_no_sense_are_named(nonsense):
+def test_invalid_rules_are_named(nonsense):
     """The constructor's error names the field."""
     with pytest.raises((TypeError, ValueError), match=next(iter(nonsense))):
         Rules(**nonsense)
 
 
 def test_whole_seconds_are_seconds_like_others():
-    """So that what a replica reads equals what was written."""
+    """A replica must decode a value that equals the written one."""
     assert isinstance(Rules(stable_seconds=30).stable_seconds, float)

@@ -196,7 +196,7 @@ async def test_names_may_have_a_data_centre(ask):
 
 
 async def test_a_data_centre_that_is_gone_is_not_one_that_never_was(ask, agents):
-    """Its names cannot be resolved now, which is no denial of them."""
+    """Lookups of its names fail, instead of reporting that they do not exist."""
     await agents.crash("n1")  # the later of the two
 
     assert (Rcode.SERVFAIL, []) == await ask("web.service.away.consul")

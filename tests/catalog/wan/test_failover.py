@@ -179,7 +179,7 @@ async def test_the_query_travels_with_the_wish_for_consistency():
 
 
 async def test_instances_come_in_another_order_each_time_unless_the_nearest_come_first():
-    """So that callers who take the first one spread."""
+    """This spreads the callers that use the first instance."""
     found = instances("home", *range(20))
     world = World(Failover(), {"home": found})
 

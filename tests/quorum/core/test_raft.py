@@ -126,7 +126,7 @@ def test_applying_and_snapshots_keep_their_order():
 
 
 def test_unknown_senders_change_nothing():
-    """A reply from a server that is no member is not counted."""
+    """A reply from a server that is not a member is not counted."""
     server = alone()
     lead(server)
     before = server.statistics()

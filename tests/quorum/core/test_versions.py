@@ -50,7 +50,7 @@ def restart(group, name, version, recovered):
 
 
 def upgrade(group, name, version):
-    """What the server answers to the proposal."""
+    """Return the server's answer to the proposal."""
     group.tag += 1
     effects = group.step(name, UpgradeProposed(group.tag, version))
     return [effect for effect in effects if isinstance(effect, Admit | Refuse)]

@@ -95,7 +95,7 @@ def entries_of(first: int, payloads: Iterable[bytes], stamps: int | list[int]) -
 
 
 def lines(sessions: Sessions) -> list[str]:
-    """What the machine inside was asked for."""
+    """Return the commands that the wrapped machine received."""
     assert isinstance(sessions.machine, Diary)
     return [line for _, line in sessions.machine.lines]
 
@@ -318,7 +318,7 @@ def test_a_machine_that_loses_a_result_is_found_out(feed, sessions):
 @pytest.mark.parametrize(
     "limits", [{"sessions_max": 0}, {"window_max": 0}, {"ttl_ms": 0}, {"result_bytes_max": 1023}]
 )
-def test_limits_that_make_no_sense_are_refused(limits):
+def test_invalid_limits_are_refused(limits):
     """The constructor's error names the limit."""
     with pytest.raises(ConfigError, match=next(iter(limits))):
         Sessions(Diary(), **limits)

@@ -503,7 +503,7 @@ async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
 
 
 @pytest.mark.parametrize("ttl", [0.0, -1.0, float("nan"), float("inf")])
-async def test_a_time_to_live_that_makes_no_sense_is_refused(autojump_clock, cluster, ttl):
+async def test_an_invalid_time_to_live_is_refused(autojump_clock, cluster, ttl):
     """The error comes before any request is sent."""
     with pytest.raises(ConfigError, match="ttl is"):
         async with open_at(cluster, ttl=ttl):

@@ -168,7 +168,7 @@ def test_a_ping_with_our_own_fingerprint_is_answered_and_no_more() -> None:
 
 
 def test_a_ping_with_another_fingerprint_begins_an_exchange_with_its_sender() -> None:
-    """At the address in its record, whoever sent the datagram; a stranger where it came from."""
+    """It uses the address in the sender's record, or the source address of an unknown sender."""
     known, stranger = Bench("a", config=QUIET), Bench(config=QUIET)
     (first,) = only(SendRequest, known.hear(message=OTHER, source="elsewhere"))
     (second,) = only(SendRequest, stranger.hear(message=OTHER, source="elsewhere"))

@@ -164,7 +164,7 @@ def test_pings_are_answered_with_our_place_and_relayed_acks_without() -> None:
 
 
 def test_one_ack_in_four_carries_a_coordinate() -> None:
-    """What hardly moves need not travel each time."""
+    """Coordinates change slowly, so not every ack needs one."""
     bench = Bench("a", config=CALM)
     pings = [bench.hear(message=Ping(number, "a", "me")) for number in range(1000, 1040)]
     acks = [send.message for effects in pings for send in only(Send, effects)]

@@ -31,7 +31,7 @@ def reminded(effects: list[Effect]) -> list[Send]:
     ]
 
 
-def test_what_is_told_no_more_is_mentioned_on_pings_and_acks_for_a_while() -> None:
+def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_while() -> None:
     """It is announced as often as it was sent, and only afterwards."""
     bench = Bench("a", "b", "c", config=QUIET)
     limit = transmit_limit(QUIET.transmit_multiplier, MEMBERS_MIN)
@@ -62,7 +62,7 @@ def test_missed_events_are_requested_one_call_at_a_time() -> None:
 
 
 def test_what_was_heard_is_not_asked_for() -> None:
-    """Nor is anything that comes on other messages, whose senders have no names."""
+    """Announcements on messages without a named sender are ignored too."""
     bench = Bench("a", config=QUIET)
     stranger = bench.hear(reminder_of(EVENT), message=Gossip())
     bench.hear(EVENT, QUERY)

@@ -11,7 +11,8 @@ from rumor.core.messages import Alive, Dead, Health, Leave, Peer, Suspect, Updat
 
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
-# Who arrives, who is held, and whether the arriving wins with a smaller, the same, a larger number.
+# The arriving health, the held health, and whether the update wins with a smaller, equal or larger
+# incarnation.
 MATRIX = [
     (A, A, (False, False, True)),
     (A, S, (False, False, True)),
@@ -51,7 +52,7 @@ def test_precedence_is_the_table_of_the_paper(
         (L, Leave("x", 5)),
     ],
 )
-def test_a_record_can_be_told_as_an_update(health: Health, update: Update) -> None:
+def test_a_record_can_be_sent_as_an_update(health: Health, update: Update) -> None:
     """The update has the same content as the record."""
     assert update == update_of(Peer("x", ("10.0.0.1", 1), 5, health, b"m", "y"))
 
@@ -148,7 +149,7 @@ def test_recent_deaths_are_remembered_in_order() -> None:
     assert members.dead_names() == ["a", "b", "c"]
 
 
-def test_who_returns_from_the_dead_is_no_longer_dead() -> None:
+def test_a_member_that_returns_from_the_dead_is_no_longer_dead() -> None:
     """Its death is forgotten, and it can be chosen again."""
     members = members_of("a")
     members.put(peer("a", D), 1.0)

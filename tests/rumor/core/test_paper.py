@@ -155,7 +155,7 @@ def test_4_3_a_failure_is_probed_within_2n_minus_1_periods() -> None:
         assert max(gaps) <= 2 * 8 - 1
 
 
-def test_4_4_a_join_is_known_at_once_to_whoever_is_asked() -> None:
+def test_4_4_a_join_is_known_at_once_to_the_seed() -> None:
     """§4.4 leaves joining open; ours is an Alive like any other."""
     bench = Bench(config=CALM)
 

@@ -73,7 +73,7 @@ def sequence_of(effects: list[Any]) -> int:
     return query.sequence
 
 
-def test_a_query_is_told_at_once_and_put_to_the_asker_too() -> None:
+def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
     """On the clock of the events: after an event at 7 it stands at 8."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(foreign(clock=7))
@@ -220,7 +220,7 @@ def test_too_much_at_once_is_refused() -> None:
     assert only(Reject, bench.step(ASK)) == [Reject(3)]
 
 
-def test_who_has_left_is_not_asked_any_more() -> None:
+def test_a_member_that_has_left_is_not_asked_any_more() -> None:
     """It passes the query on, and says nothing."""
     bench = Bench("a", config=QUIET)
     bench.step(LeaveRequested(1))

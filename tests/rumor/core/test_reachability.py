@@ -70,7 +70,7 @@ def three() -> Bench:
     return Bench("a", "b", config=QUIET)
 
 
-def test_answers_by_stream_only_are_told_once() -> None:
+def test_answers_by_stream_only_are_reported_once() -> None:
     """It is reported at the third probe in a row, and its recovery is reported once too."""
     bench = two()
     told = [notifications(probe(bench, way="stream")) for _ in range(INDIRECT_MIN + 3)]
@@ -83,7 +83,7 @@ def test_answers_by_stream_only_are_told_once() -> None:
     assert bench.swim.statistics().unreachable == 0
 
 
-def test_answers_by_helpers_only_are_told() -> None:
+def test_answers_by_helpers_only_are_reported() -> None:
     """Each of two members is behind the other."""
     bench = three()
     told = [n for _ in range(2 * INDIRECT_MIN) for n in notifications(probe(bench, way="relayed"))]
@@ -100,7 +100,7 @@ def test_a_straight_answer_between_begins_the_count_anew() -> None:
 
 
 @pytest.mark.parametrize("end", [Failed, Left])
-def test_who_is_dead_or_gone_is_not_unreachable_any_more(end: type[Notification]) -> None:
+def test_a_member_that_is_dead_or_gone_is_not_unreachable_any_more(end: type[Notification]) -> None:
     """The count begins anew with the next life."""
     bench = two()
     for _ in range(INDIRECT_MIN):
@@ -122,7 +122,7 @@ def test_an_answer_of_another_member_is_ignored() -> None:
     assert only(SendReply, bench.step(RequestReceived(2, StreamPing("me"))))
 
 
-def test_a_quarter_of_an_hour_without_one_link_is_told_once_by_each_end() -> None:
+def test_a_quarter_of_an_hour_without_one_link_is_reported_once_by_each_end() -> None:
     """A and C reach only B. No member flaps, and then the link heals."""
     told: Counter[tuple[str, type[Notification], str]] = Counter()
 

@@ -320,7 +320,7 @@ def test_news_start_on_their_way_at_once() -> None:
     assert len({send.to for send in only(Send, effects)}) == 3
 
 
-def test_a_newcomer_is_always_told_to_the_successor() -> None:
+def test_a_newcomer_is_always_sent_to_the_successor() -> None:
     """The other receivers are random, and the successor gets it only once."""
     bench = Bench(*"abcdopqr", config=QUIET)
     bench.run(100)
@@ -356,7 +356,7 @@ def test_tombstones_are_reaped_in_time() -> None:
     assert list(bench.swim.members) == ["me"]
 
 
-def test_who_returns_is_not_reaped() -> None:
+def test_a_member_that_returns_is_not_reaped() -> None:
     """The tombstone's timer ends with the death."""
     bench = Bench("x", config=evolve(QUIET, tombstone_time=50.0))
     bench.fail("x")
@@ -396,7 +396,7 @@ def test_an_accuser_in_an_exchange_counts_once_however_often_it_is_told() -> Non
     assert list(bench.swim._state.suspicions["x"].accusers) == ["a"]
 
 
-def test_a_death_told_in_an_exchange_leaves_time_to_refute() -> None:
+def test_a_death_reported_in_an_exchange_leaves_time_to_refute() -> None:
     """News from the other side of a healed partition suspect, and do not kill."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
     record = Peer("x", address_of("x"), 0, D, accuser="a")
@@ -405,7 +405,7 @@ def test_a_death_told_in_an_exchange_leaves_time_to_refute() -> None:
     assert [type(n) for n in notifications(effects)] == [Suspected]
 
 
-def test_a_death_told_in_an_exchange_confirms_a_death() -> None:
+def test_a_death_reported_in_an_exchange_confirms_a_death() -> None:
     """If we hold the member dead ourselves, nothing is softened: no flapping."""
     bench = Bench("a", "x", config=QUIET)
     bench.fail("x")
@@ -415,7 +415,7 @@ def test_a_death_told_in_an_exchange_confirms_a_death() -> None:
     assert (D, 4) == (bench.peer("x").health, bench.peer("x").incarnation)
 
 
-def test_a_death_of_ours_told_in_an_exchange_is_refuted_in_the_answer() -> None:
+def test_a_death_of_ours_reported_in_an_exchange_is_refuted_in_the_answer() -> None:
     """The one who holds us dead gets our new incarnation on the same stream."""
     bench = Bench("a", config=QUIET)
     record = Peer("me", address_of("me"), 6, D, accuser="a")
@@ -448,7 +448,7 @@ def test_a_newcomer_takes_the_place_of_one_that_is_gone() -> None:
     assert list(bench.swim.members) == ["me", "a"]
 
 
-def test_news_are_told_again_soon_to_those_whom_the_first_round_left_out() -> None:
+def test_news_are_sent_again_soon_to_those_whom_the_first_round_left_out() -> None:
     """A quarter of the interval later, to as many; then at the ordinary pace."""
     config = Config(probe_interval=100.0, exchange_interval=1000.0)
     bench = Bench(*[f"n{k}" for k in range(20)], config=config)

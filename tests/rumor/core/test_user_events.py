@@ -43,7 +43,7 @@ def foreign(clock: int = 1, sequence: int = 1, payload: bytes = b"x") -> UserEve
     return UserEvent(clock, "z", 0, sequence, "deploy", payload)
 
 
-def test_what_the_user_says_is_told_at_once_and_delivered_at_home() -> None:
+def test_a_user_event_is_sent_at_once_and_delivered_at_home() -> None:
     """With the clock one further, and a few members as the first to know."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(foreign(clock=7))

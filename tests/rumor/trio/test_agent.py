@@ -470,7 +470,7 @@ async def test_a_subscription_begins_with_the_members_as_they_stand(
     autojump_clock: Clock,
     network: MemoryNetwork,
 ) -> None:
-    """So that its events alone rebuild the list."""
+    """Its events alone are enough to rebuild the member list."""
     async with cluster(2, network.open_port) as agents:
         async with open_agent(
             "x", seeds=[agents[0].address], config=FAST, open_port=network.open_port
@@ -554,9 +554,7 @@ async def test_pending_calls_fail_when_the_agent_closes(
         ({"name": "a", "bind": ("127.0.0.1", 0), "advertise": ("::1", 1)}, "IPv4"),
     ],
 )
-async def test_arguments_that_make_no_sense_are_refused(
-    arguments: dict[str, Any], match: str
-) -> None:
+async def test_invalid_arguments_are_refused(arguments: dict[str, Any], match: str) -> None:
     """Before anything is opened."""
     with pytest.raises(ConfigError, match=match):
         async with open_agent(**arguments):

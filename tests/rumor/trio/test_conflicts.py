@@ -203,7 +203,7 @@ async def test_when_one_of_two_owners_goes_the_other_is_known_to_all(
         assert [watch.flaps for watch in watches] == [[]] * len(watches)
 
 
-async def test_who_looks_when_the_rival_has_gone_is_told_of_no_conflict(
+async def test_a_later_subscriber_sees_no_conflict_once_the_rival_is_gone(
     autojump_clock: Clock, town: Town
 ) -> None:
     """It was never a member, so no change of a member ends it."""

@@ -56,7 +56,9 @@ async def test_an_event_reaches_everybody_once_and_latecomers_too(
         assert await read(stream, 30) == [("deploy", b"v2")] * 2
 
 
-async def test_what_cannot_be_told_is_refused(autojump_clock: trio.testing.MockClock) -> None:
+async def test_an_event_that_cannot_be_sent_is_refused(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     """Too large, too much at once, or too late."""
     config = Config(events_max=4)
     port = MemoryNetwork().open_port
@@ -76,7 +78,7 @@ async def test_what_cannot_be_told_is_refused(autojump_clock: trio.testing.MockC
             await a.broadcast("x")
 
 
-async def test_a_flood_of_events_starves_no_farewell_and_none_of_them_gets_lost(
+async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """One member says as much as it may while another leaves, at 5 % loss."""

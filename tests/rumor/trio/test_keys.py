@@ -1,4 +1,4 @@
-"""The keys of a whole cluster, changed by one call while everybody goes on talking."""
+"""Tests of key rotation in a cluster that keeps gossiping."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ async def rotate_under_load(agents: list[Agent], pause: float) -> tuple[list[lis
         assert report.is_complete
         await trio.sleep(10 * pause)
         done.set()
-        with trio.fail_after(30):  # what gossip leaves out, exchanges bring
+        with trio.fail_after(30):  # push-pull delivers the events that gossip missed
             while len({frozenset(each) for each in heard}) > 1:  # noqa: ASYNC110
                 await trio.sleep(pause)
         nursery.cancel_scope.cancel()
@@ -244,7 +244,7 @@ def test_an_older_order_that_comes_late_is_not_obeyed() -> None:
     "payload",
     [b"", b"?", b"i", b"ishort", b"u" + b"x" * 32, b"r" + bytes.fromhex(fingerprint(OLD))],
 )
-def test_an_order_that_makes_no_sense_changes_nothing(payload: bytes) -> None:
+def test_an_invalid_order_changes_nothing(payload: bytes) -> None:
     """The answer has the reason, truncated to fit."""
     ring = Keyring(OLD)
     keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]

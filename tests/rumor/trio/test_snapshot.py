@@ -137,7 +137,7 @@ async def test_a_restarted_member_is_accepted_at_once(
             assert agents["n0"].members["n3"].incarnation == 1
 
 
-async def test_who_has_left_comes_back_only_if_asked_to(
+async def test_a_member_that_has_left_comes_back_only_if_asked_to(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """A clean leave is remembered; with `rejoin_after_leave` the members are, too."""

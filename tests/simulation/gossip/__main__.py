@@ -29,7 +29,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--scenario", choices=sorted(SCENARIOS), help="measure this instead")
     parser.add_argument("--seeds", type=int, help="how many runs; 20 if not given, or the usual")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--periods", type=float, default=150, help="length of the troubles")
+    parser.add_argument(
+        "--periods", type=float, default=150, help="length of the phase with faults"
+    )
     parser.add_argument("--seconds", type=float, help="stop after that much time, seeds or not")
     parser.add_argument("--nodes", type=int, help="members; drawn by each seed if not given")
     parser.add_argument("--processes", type=int, help="share a scenario's runs")

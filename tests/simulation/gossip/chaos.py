@@ -9,7 +9,7 @@ and these liveness properties are checked:
 ``Delivery``      every member delivers a user event that is sent now.
 ``Farewell``      a member that leaves now is reported by all as having left, by none as
                   failed.
-``Completeness``  a member that crashes now is reported as failed by everybody.
+``Completeness``  a member that crashes now is reported as failed by all.
 ``Forgetting``    after the tombstone time dead and left members are gone from all lists for good.
 
 A core that raises is a violation too (``Exception``).

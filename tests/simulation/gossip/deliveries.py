@@ -31,7 +31,7 @@ class Deliveries:
         if key in self._heard[name]:
             raise Violation("Once", f"{name} delivers {key} again")
         if key not in self.times and told.origin != name:
-            raise Violation("Once", f"{name} delivers {key}, which nobody said")
+            raise Violation("Once", f"{name} delivers {key}, which no member sent")
         self._heard[name].add(key)
         self.times.setdefault(key, []).append(now)
 

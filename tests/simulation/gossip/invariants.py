@@ -192,7 +192,7 @@ class Invariants:
         """Look at all that a member keeps: at its size, and for changes that nothing explains."""
         view = self.views[host.name]
         if view.whole() != members:
-            raise Violation("Walk", f"{host.name} has changed what it was told nothing about")
+            raise Violation("Walk", f"{host.name} has changed a record that no event mentioned")
         known = statistics.alive + statistics.suspect + statistics.dead + statistics.left
         if statistics.backlog > known:
             raise Violation("Bounds", f"{host.name}: {statistics.backlog} updates on {known}")

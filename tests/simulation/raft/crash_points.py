@@ -114,7 +114,7 @@ class _Script:
                 state.applied == state.last_index == rig.observer.commit for state in states
             )
 
-        rig.wait(caught_up, "everybody catches up")
+        rig.wait(caught_up, "all servers catch up")
         for name in SUCCESSORS:
             values = list(dict.fromkeys(rig.servers[name].machine.read("x")))
             if values != self.acknowledged:

@@ -55,7 +55,8 @@ PATIENCE = 40.0
 """Virtual seconds in which each part of the script must succeed, whatever crashed."""
 
 Outcome: TypeAlias = str | None
-"""Of a request: "ok", "no" (it did not happen), "lost" (unknown), or None while it is open."""
+"""The outcome of a request: "ok", "no" (it did not happen), "lost" (unknown), or None while it
+is open."""
 
 
 @frozen

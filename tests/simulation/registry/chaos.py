@@ -303,7 +303,7 @@ class Trial:
         if len(written) < len(self.sites):
             raise Violation("Progress", f"writes were answered at {list(written)} only")
         agents = [site.agent for site in self.sites.values()]
-        assert None not in agents, "everybody is there"
+        assert None not in agents, "all agents are running"
         present = [agent for agent in agents if agent is not None]
         self.check_servers(present)
         self.check_copies()

@@ -24,14 +24,14 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX = 200
 LENGTHS = (10_000, 8192, 4096, 1024, 960, 512, 128, 64, 16, 1, 0)
-"""Of texts, longest first."""
+"""Lengths of strings, longest first."""
 CHARACTERS = ("x", "Ü", "\U0001f600", " ", "a.", '"', "$", "/")
 NAMES = ("a", "b", "web", "serfHealth", "consul", "service:a", "service:web:1")
 """Used for every kind of name, so that requests often concern the same things."""
 NUMBERS = (2**64, 2**64 - 1, 2**63 - 1, 2**31, 65535, 1000, 128, 64, 7, 1, 0, -1)
 SECONDS = (1e300, 366 * 86400.0, 86400.0, 60.0, 1e-9, 0.0, -1.0)
 SIZES = (600_000, 524_288, 100, 1, 0)
-"""Of bytes, largest first."""
+"""Sizes of bytes values, largest first."""
 LARGE_SHARE = 0.02
 """Share of bytes values and long collections that are as large as permitted."""
 

@@ -44,7 +44,7 @@ CONSUMER_HOST = 200
 CALLS = 20
 """Calls that must succeed after the failover, and again after the partition."""
 SAMPLE = 20
-"""Of the keys written during the cut, so many are read from each of the other data centres."""
+"""The number of keys from the partition that each other data centre reads back."""
 
 
 def links_between(count: int) -> dict[tuple[str, str], Link]:

@@ -286,7 +286,7 @@ async def change(call: Call, command: AccessCommand) -> None:
 
 
 def id_of(call: Call) -> str:
-    """Return the ID in the path; one that is no UUID is an error with status 500, as in Consul."""
+    """Return the ID in the path. An invalid UUID gives status 500, as in Consul."""
     return _uuid(call.part("id", missing="Missing ID"), "ID")
 
 

@@ -25,7 +25,7 @@ class Finding:
     detail: str
     replay: str
     cause: BaseException | None = None
-    """What was raised, with its traceback."""
+    """The exception, with its traceback."""
 
     def __str__(self) -> str:
         return (

@@ -214,7 +214,7 @@ def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
 @pytest.mark.parametrize(
     ("name", "cluster"), [("n2", "mine"), ("n1", "theirs")], ids=["server", "cluster"]
 )
-async def test_a_directory_of_another_is_told_in_one_line(
+async def test_a_directory_of_another_is_reported_in_one_line(
     name: str, cluster: str, tmp_path: Path
 ) -> None:
     """Status 3; the directory is as it was, and its owner starts on it again."""

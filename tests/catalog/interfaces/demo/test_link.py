@@ -9,7 +9,7 @@ from catalog.interfaces.demo.link import Link, Transit
 
 
 def test_a_link_loses_the_share_that_it_should() -> None:
-    """Of many packets; a cut one loses all, a perfect one none."""
+    """A cut link loses all packets, and a perfect one none."""
     link = Link(loss=0.1, random=Random(7))
 
     assert 800 < sum(link.passes() for _ in range(1000)) < 980

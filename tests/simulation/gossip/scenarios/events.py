@@ -22,7 +22,7 @@ EVENTS = 5
 WITHIN = 60.0
 
 FANOUT, ROUND = 3, 0.2
-"""Of Serf's model: its LAN settings."""
+"""The LAN settings of Serf's model."""
 
 
 def events(*, nodes: int | None = None, seeds: int = 2, first: int = 0, each: Each = map) -> Result:

@@ -2,7 +2,7 @@
 
 The only scenario whose figures are not decided by the seed. Members are at rest: each probes once
 in a period, answers, and compares its list with another's now and then. The first seconds, in which
-everybody shuffles and digests a long list for the first time, are reported separately.
+each member shuffles and digests a long list for the first time, are reported separately.
 """
 
 from __future__ import annotations

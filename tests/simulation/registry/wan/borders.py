@@ -106,7 +106,7 @@ class Borders:
         elif not self._exchange(observer, target):
             self.counts["failures told of servers out of reach"] += 1
             if last > max(self.changed, machines) + STEADY_SECONDS:
-                raise Violation("Flapping", f"{observer.id} was told twice of the death of {name}")
+                raise Violation("Flapping", f"{observer.id} reported the failure of {name} twice")
         elif now - self._apart.get((observer.id, name), 0.0) > STEADY_SECONDS:
             raise Violation("Detection", f"{observer.id} takes {name} for dead, and it lives")
 
