@@ -114,7 +114,7 @@ async def number(value):
     return value
 
 
-async def trouble():
+async def fault():
     raise ValueError("no")
 
 
@@ -124,7 +124,7 @@ def test_a_thread_gets_results_and_errors():
         assert 7 == callers.run(lambda: number(7))
         assert "trio" == callers.wait(immediate(lambda: threading.current_thread().name))
         with pytest.raises(ValueError, match="no"):
-            callers.run(trouble)
+            callers.run(fault)
 
 
 @by_asyncio
@@ -133,7 +133,7 @@ async def test_a_task_gets_results_and_errors(callers):
     runs = [callers.run(partial(number, value)) for value in range(300)]
     assert list(range(300)) == await asyncio.gather(*runs)
     with pytest.raises(ValueError, match="no"):
-        await callers.run(trouble)
+        await callers.run(fault)
 
 
 @by_asyncio

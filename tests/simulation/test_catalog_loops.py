@@ -108,7 +108,7 @@ class Servers:
             arguments += ["--join", self.address(other)] if other != name else []
         self.children[name] = self.supervisor.start(name, "catalog", "agent", *arguments)
 
-    async def torment(self, random: Random, counts: Counter[str]) -> None:
+    async def inject_faults(self, random: Random, counts: Counter[str]) -> None:
         """Kill and pause one after the other, never more than one at a time."""
         end = trio.current_time() + SECONDS
         while trio.current_time() < end:
@@ -165,7 +165,7 @@ async def test_what_clients_see_while_servers_are_killed_and_paused_is_lineariza
         async with trio.open_nursery() as nursery:
             for number in range(CLIENTS):
                 nursery.start_soon(load.client, servers.address(NAMES[number % len(NAMES)]))
-            await servers.torment(random, load.counts)
+            await servers.inject_faults(random, load.counts)
             load.stopped = True
         found = []
         for name in NAMES:

@@ -35,7 +35,7 @@ NAME_BYTES_MAX = 255
 
 _OPENING, _WRITE = 1, 2
 _ENTRIES, _RESET, _TRIM = 1, 2, 3
-_NOBODY = 0xFFFF
+_NO_NAME = 0xFFFF
 
 _OPENING_HEAD = struct.Struct("<BB")
 _WRITE_HEAD = struct.Struct("<BQ")
@@ -168,7 +168,7 @@ def _operation(kind: int, content: bytes) -> tuple[bytes, bytes]:
 
 def _pack_name(name: str | None) -> bytes:
     if name is None:
-        return _LENGTH.pack(_NOBODY)
+        return _LENGTH.pack(_NO_NAME)
     data = name.encode()
     if not 0 < len(data) <= NAME_BYTES_MAX:
         raise ValueError(f"a name of {len(data)} bytes; it has 1 to {NAME_BYTES_MAX}")
@@ -178,7 +178,7 @@ def _pack_name(name: str | None) -> bytes:
 def _unpack_name(data: bytes, offset: int) -> tuple[str | None, int]:
     (length,) = _LENGTH.unpack_from(data, offset)
     offset += _LENGTH.size
-    if length == _NOBODY:
+    if length == _NO_NAME:
         return None, offset
     if offset + length > len(data):
         raise ValueError("a name is cut short")

@@ -6,7 +6,7 @@ from random import Random
 
 import trio
 
-from catalog.rpc import listener as door
+from catalog.rpc import listener as shared_listener
 from catalog.rpc.frames import MAGIC, VERSION, Hello, encode
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
@@ -33,7 +33,7 @@ def attack(random: Random) -> bytes:
 
 async def test_an_agent_survives_hostile_bytes(agents, run_seed, monkeypatch):
     """Every connection ends in bounded time, none is left, and users are served meanwhile."""
-    monkeypatch.setattr(door, "PEEK_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(shared_listener, "PEEK_SECONDS_MAX", 0.2)
     random = Random(run_seed)
     server = await agents.start("s1", server=True, bootstrap_expect=1)
     await server.wait_leader()

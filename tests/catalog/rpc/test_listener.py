@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from catalog.rpc import listener as door_module
+from catalog.rpc import listener as listener_module
 from catalog.rpc.listener import open_listener
 
 MAGICS = (b"AAA1", b"BBB1")
@@ -13,15 +13,15 @@ MAGICS = (b"AAA1", b"BBB1")
 
 async def test_connections_are_sorted_by_their_first_bytes(nursery):
     """Each protocol gets its own, unread, also when the bytes come one by one."""
-    async with open_listener(("127.0.0.1", 0), MAGICS) as door:
-        nursery.start_soon(door.run)
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
         for magic in MAGICS:
-            stream = await trio.open_tcp_stream(*door.address)
+            stream = await trio.open_tcp_stream(*shared_listener.address)
             for byte in magic:
                 await stream.send_all(bytes([byte]))
             await stream.send_all(b"rest")
             with trio.fail_after(10):
-                accepted = await door.protocol(magic).accept()
+                accepted = await shared_listener.protocol(magic).accept()
                 data = b""
                 while len(data) < 8:
                     data += await accepted.receive_some(8)
@@ -35,16 +35,16 @@ async def test_connections_are_sorted_by_their_first_bytes(nursery):
 @pytest.mark.parametrize("sent", [b"GET / HTTP/1.1\r\n", b"AA", b""])
 async def test_unknown_protocols_are_closed(nursery, monkeypatch, sent):
     """Silent, incomplete and unknown connections are closed without affecting others."""
-    monkeypatch.setattr(door_module, "PEEK_SECONDS_MAX", 0.05)
-    async with open_listener(("127.0.0.1", 0), MAGICS) as door:
-        nursery.start_soon(door.run)
-        stranger = await trio.open_tcp_stream(*door.address)
+    monkeypatch.setattr(listener_module, "PEEK_SECONDS_MAX", 0.05)
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        stranger = await trio.open_tcp_stream(*shared_listener.address)
         await stranger.send_all(sent)
         with trio.fail_after(10):
             assert await is_closed(stranger)
-            friend = await trio.open_tcp_stream(*door.address)
+            friend = await trio.open_tcp_stream(*shared_listener.address)
             await friend.send_all(b"AAA1")
-            await (await door.protocol(b"AAA1").accept()).aclose()
+            await (await shared_listener.protocol(b"AAA1").accept()).aclose()
         await friend.aclose()
         await stranger.aclose()
         nursery.cancel_scope.cancel()
@@ -52,14 +52,14 @@ async def test_unknown_protocols_are_closed(nursery, monkeypatch, sent):
 
 async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
     """They are accepted as soon as it is."""
-    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as door:
-        nursery.start_soon(door.run)
-        stream = await trio.open_tcp_stream(*door.address)
+    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        stream = await trio.open_tcp_stream(*shared_listener.address)
         await stream.send_all(b"BBB1")
         assert not await is_closed(stream, patience=0.1)
-        door.protocol(b"BBB1").ready.set()
+        shared_listener.protocol(b"BBB1").ready.set()
         with trio.fail_after(10):
-            accepted = await door.protocol(b"BBB1").accept()
+            accepted = await shared_listener.protocol(b"BBB1").accept()
         await accepted.aclose()
         await stream.aclose()
         nursery.cancel_scope.cancel()
@@ -67,13 +67,13 @@ async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
 
 async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch):
     """Those of a protocol that does not become ready, and those for which there is no room."""
-    monkeypatch.setattr(door_module, "WAITING_MAX", 2)
-    monkeypatch.setattr(door_module, "HOLD_SECONDS_MAX", 0.05)
-    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as door:
-        nursery.start_soon(door.run)
-        refused = await trio.open_tcp_stream(*door.address)
+    monkeypatch.setattr(listener_module, "WAITING_MAX", 2)
+    monkeypatch.setattr(listener_module, "HOLD_SECONDS_MAX", 0.05)
+    async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:
+        nursery.start_soon(shared_listener.run)
+        refused = await trio.open_tcp_stream(*shared_listener.address)
         await refused.send_all(b"BBB1")
-        streams = [await trio.open_tcp_stream(*door.address) for _ in range(3)]
+        streams = [await trio.open_tcp_stream(*shared_listener.address) for _ in range(3)]
         for stream in streams:
             await stream.send_all(b"AAA1")
         with trio.fail_after(10):
@@ -88,13 +88,13 @@ async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch
 
 async def test_closing_the_listener_closes_its_protocol_listeners():
     """Pending accepts raise, and the port is free again."""
-    async with open_listener(("127.0.0.1", 0), MAGICS) as door:
-        doorway = door.protocol(b"AAA1")
-        address = door.address
+    async with open_listener(("127.0.0.1", 0), MAGICS) as shared_listener:
+        protocol_listener = shared_listener.protocol(b"AAA1")
+        address = shared_listener.address
     with pytest.raises(trio.ClosedResourceError):
-        await doorway.accept()
-    async with open_listener(address, MAGICS) as door:
-        assert address == door.address
+        await protocol_listener.accept()
+    async with open_listener(address, MAGICS) as shared_listener:
+        assert address == shared_listener.address
 
 
 async def is_closed(stream, *, patience=10.0):

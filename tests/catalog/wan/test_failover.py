@@ -135,10 +135,10 @@ async def test_the_first_data_centre_that_has_an_instance_answers():
     assert (7, 0.5) == (reply.index, reply.age)
 
 
-@pytest.mark.parametrize("trouble", [NoPath("cut"), 60.0], ids=["no path", "no answer"])
-async def test_a_data_centre_that_does_not_answer_is_passed_over(trouble, autojump_clock):
+@pytest.mark.parametrize("fault", [NoPath("cut"), 60.0], ids=["no path", "no answer"])
+async def test_a_data_centre_that_does_not_answer_is_passed_over(fault, autojump_clock):
     """The timeout is short, because DNS clients wait only a few seconds."""
-    world = World(Failover(9), {"home": (), "near": trouble, "far": instances("far", 5)})
+    world = World(Failover(9), {"home": (), "near": fault, "far": instances("far", 5)})
 
     result = (await world.execute()).value
 

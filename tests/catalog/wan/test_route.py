@@ -54,7 +54,7 @@ class Script:
         return answer
 
 
-def abroad(script) -> DirectWanRoute:
+def wan_route(script) -> DirectWanRoute:
     """The way of a server of data centre a."""
     return DirectWanRoute(script, script, hold=7.0, random=Random(1))
 
@@ -62,7 +62,7 @@ def abroad(script) -> DirectWanRoute:
 async def test_the_nearest_server_is_asked_and_the_next_one_if_it_is_gone(autojump_clock):
     """One that has answered stays in use."""
     script = Script()
-    way = abroad(script)
+    way = wan_route(script)
     assert "yes" == await way.ask(READ)
     script.answers["near.b"] = Unreachable("gone")
     assert "yes" == await way.ask(READ)
@@ -76,7 +76,7 @@ async def test_an_unknown_data_centre_is_an_error_at_once(autojump_clock):
     """It names those that are known."""
     begun = trio.current_time()
     with pytest.raises(NoPath, match="no data centre 'nowhere' is known, only a, b; nothing was"):
-        await abroad(Script()).ask(Get("k", datacenter="nowhere"))
+        await wan_route(Script()).ask(Get("k", datacenter="nowhere"))
 
     assert begun == trio.current_time()
 
@@ -86,7 +86,7 @@ async def test_a_data_centre_whose_servers_failed_is_tried_once(autojump_clock):
     script = Script({"near.b": FAILED, "far.b": FAILED}, {"near.b": Unreachable("it is off")})
     begun = trio.current_time()
     with pytest.raises(NoPath, match=r"all of them have failed, as seen from here.*it is off"):
-        await abroad(script).ask(WRITE)
+        await wan_route(script).ask(WRITE)
 
     assert ["near.b"] == script.asked
     assert trio.current_time() - begun < 1
@@ -97,7 +97,7 @@ async def test_a_link_that_is_cut_is_tried_for_a_while(autojump_clock):
     script = Script(answers=dict.fromkeys(["near.b", "far.b"], Unreachable("no answer")))
     begun = trio.current_time()
     with pytest.raises(NoPath, match="'b' was reached: the link may be cut; nothing was written"):
-        await abroad(script).ask(WRITE)
+        await wan_route(script).ask(WRITE)
 
     assert 7.0 <= trio.current_time() - begun < 8.0
 
@@ -110,7 +110,7 @@ async def test_errors_from_there_say_where(autojump_clock, error, kind):
     """A write whose fate is unknown is not tried again."""
     script = Script(answers={"near.b": error})
     with pytest.raises(kind, match="data centre 'b': no "):
-        await abroad(script).ask(WRITE)
+        await wan_route(script).ask(WRITE)
 
     assert ["near.b"] == script.asked
 
@@ -118,7 +118,7 @@ async def test_errors_from_there_say_where(autojump_clock, error, kind):
 async def test_a_server_without_a_leader_is_the_last_to_be_asked_again(autojump_clock):
     """It may be the only one there that is cut off from the others."""
     script = Script(answers={"near.b": NoLeader("no leader")})
-    way = abroad(script)
+    way = wan_route(script)
     with pytest.raises(NoLeader):
         await way.ask(READ)
 
@@ -129,7 +129,7 @@ async def test_what_concerns_one_agent_is_refused_here(autojump_clock):
     """No request is sent."""
     script = Script()
     request = Register(Service("web"), datacenter="b")
-    for way in (abroad(script), neighbours(script, agent("s"))):
+    for way in (wan_route(script), neighbours(script, agent("s"))):
         with pytest.raises(ValueError, match="Register concerns one agent"):
             await Dispatcher("a", servers=way, wan=way).answer(request)
 

@@ -30,7 +30,7 @@ NOW = dt.datetime.now(dt.UTC)
 DAY = dt.timedelta(days=1)
 
 
-class Office:
+class Issuer:
     """Gives certificates out, as files."""
 
     def __init__(self, directory):
@@ -85,9 +85,9 @@ class Office:
 
 
 @pytest.fixture
-def office(tmp_path):
+def issuer(tmp_path):
     """Two authorities, one of them ours."""
-    return Office(tmp_path)
+    return Issuer(tmp_path)
 
 
 async def refusal(nursery, tls_ann, tls_bob, caplog):
@@ -104,10 +104,10 @@ async def refusal(nursery, tls_ann, tls_bob, caplog):
     return caplog.text
 
 
-async def test_servers_with_their_names_certificates_talk(nursery, office):
+async def test_servers_with_their_names_certificates_talk(nursery, issuer):
     """Messages in order both ways on one connection, and a snapshot on another."""
-    ann, answers = await open_links(nursery, "ann", tls=office.issue("ann"))
-    bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob", "bob.example.org"))
+    ann, answers = await open_links(nursery, "ann", tls=issuer.issue("ann"))
+    bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob", "bob.example.org"))
     ann.learn("bob", bob.address)
     ann.send([Send("bob", TimeoutNow(number)) for number in range(50)])
     await wait_until(lambda: len(mailbox.events) == 50)
@@ -121,10 +121,10 @@ async def test_servers_with_their_names_certificates_talk(nursery, office):
     assert [("ann", message, snapshot)] == mailbox.snapshots
 
 
-async def test_nothing_but_the_magic_is_readable(nursery, office):
+async def test_nothing_but_the_magic_is_readable(nursery, issuer):
     """A man in the middle sees neither names nor messages."""
-    ann, _ = await open_links(nursery, "ann", tls=office.issue("ann"))
-    bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob"))
+    ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
+    bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     seen = bytearray()
 
@@ -152,80 +152,80 @@ async def test_nothing_but_the_magic_is_readable(nursery, office):
     assert b"ann" not in seen
 
 
-async def test_a_name_may_be_a_uri(nursery, office):
+async def test_a_name_may_be_a_uri(nursery, issuer):
     """For names that cannot be host names."""
-    ann, _ = await open_links(nursery, "ann", tls=office.issue("ann"))
+    ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     name = "urn:quorum:bob_1"
-    bob, mailbox = await open_links(nursery, name, tls=office.issue_uri(name))
+    bob, mailbox = await open_links(nursery, name, tls=issuer.issue_uri(name))
     ann.learn(name, bob.address)
     ann.send([Send(name, TimeoutNow(1))])
     await wait_until(lambda: mailbox.events)
 
 
-async def test_a_caller_of_a_foreign_authority_is_refused(nursery, office, caplog):
+async def test_a_caller_of_a_foreign_authority_is_refused(nursery, issuer, caplog):
     """Both logs say why."""
-    stranger = office.issue("ann", authority=office.foreign)
-    text = await refusal(nursery, stranger, office.issue("bob"), caplog)
+    stranger = issuer.issue("ann", authority=issuer.foreign)
+    text = await refusal(nursery, stranger, issuer.issue("bob"), caplog)
     assert "its certificate is not accepted" in text
     assert "ann cannot reach bob: the connection was closed" in text
 
 
-async def test_a_server_of_a_foreign_authority_is_refused(nursery, office, caplog):
+async def test_a_server_of_a_foreign_authority_is_refused(nursery, issuer, caplog):
     """The dialler checks as well."""
-    impostor = office.issue("bob", authority=office.foreign)
-    text = await refusal(nursery, office.issue("ann"), impostor, caplog)
+    impostor = issuer.issue("bob", authority=issuer.foreign)
+    text = await refusal(nursery, issuer.issue("ann"), impostor, caplog)
     assert "cannot reach bob: no TLS with the other end: its certificate is not accepted" in text
 
 
-async def test_a_callers_wrong_name_is_refused(nursery, office, caplog):
+async def test_a_callers_wrong_name_is_refused(nursery, issuer, caplog):
     """The authority also signs those of clients: they may not speak as servers."""
-    text = await refusal(nursery, office.issue("client.ann"), office.issue("bob"), caplog)
+    text = await refusal(nursery, issuer.issue("client.ann"), issuer.issue("bob"), caplog)
     assert "it calls itself ann, its certificate is for client.ann" in text
     assert "the other end's log may say why" in text
 
 
-async def test_a_wildcard_matches_no_server_name(nursery, office, caplog):
+async def test_a_wildcard_matches_no_server_name(nursery, issuer, caplog):
     """A wildcard would let one server impersonate all others."""
-    text = await refusal(nursery, office.issue("*.org"), office.issue("bob"), caplog)
+    text = await refusal(nursery, issuer.issue("*.org"), issuer.issue("bob"), caplog)
     assert "it calls itself ann, its certificate is for *.org" in text
 
 
-async def test_a_servers_wrong_name_is_refused(nursery, office, caplog):
+async def test_a_servers_wrong_name_is_refused(nursery, issuer, caplog):
     """The dialler refuses before it sends any data."""
-    text = await refusal(nursery, office.issue("ann"), office.issue("cem"), caplog)
+    text = await refusal(nursery, issuer.issue("ann"), issuer.issue("cem"), caplog)
     assert "cannot reach bob: the certificate there is for cem, not for bob" in text
 
 
 @pytest.mark.parametrize("expired", ["ann", "bob"])
-async def test_an_expired_certificate_is_refused(nursery, office, caplog, expired):
+async def test_an_expired_certificate_is_refused(nursery, issuer, caplog, expired):
     """The caller's and the server's alike."""
     tls = {
-        name: office.issue(name, until=NOW - DAY if name == expired else NOW + DAY)
+        name: issuer.issue(name, until=NOW - DAY if name == expired else NOW + DAY)
         for name in ("ann", "bob")
     }
     text = await refusal(nursery, tls["ann"], tls["bob"], caplog)
     assert "certificate has expired" in text
 
 
-async def test_plain_text_towards_tls_is_refused(nursery, office, caplog):
+async def test_plain_text_towards_tls_is_refused(nursery, issuer, caplog):
     """The server with TLS logs that the caller lacks it."""
-    text = await refusal(nursery, None, office.issue("bob"), caplog)
+    text = await refusal(nursery, None, issuer.issue("bob"), caplog)
     assert "the caller does not use TLS, this server does" in text
     assert "the other end's log may say why" in text
 
 
-async def test_tls_towards_plain_text_is_refused(nursery, office, caplog):
+async def test_tls_towards_plain_text_is_refused(nursery, issuer, caplog):
     """The server without TLS logs that the caller uses it."""
-    text = await refusal(nursery, office.issue("ann"), None, caplog)
+    text = await refusal(nursery, issuer.issue("ann"), None, caplog)
     assert "the caller uses TLS, this server does not" in text
     assert "it closed the connection; if it is running, see its log" in text
 
 
-async def test_a_caller_without_a_certificate_is_refused(nursery, office, caplog):
+async def test_a_caller_without_a_certificate_is_refused(nursery, issuer, caplog):
     """TLS alone is not enough."""
-    bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob"))
+    bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     context = ssl.create_default_context()
-    office.ours.configure_trust(context)
+    issuer.ours.configure_trust(context)
     raw = await call(bob)
     await raw.send_all(MAGIC)
     async with trio.SSLStream(raw, context, server_hostname="bob", https_compatible=True) as stream:
@@ -236,21 +236,21 @@ async def test_a_caller_without_a_certificate_is_refused(nursery, office, caplog
 
 
 @pytest.mark.parametrize("start", [MAGIC[:2], MAGIC, MAGIC + b"\x16\x03\x01\x00"])
-async def test_a_caller_that_falls_silent_is_let_go(nursery, office, monkeypatch, caplog, start):
+async def test_a_caller_that_falls_silent_is_let_go(nursery, issuer, monkeypatch, caplog, start):
     """The timeout applies at every stage of the handshake."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
-    bob, _ = await open_links(nursery, "bob", tls=office.issue("bob"))
+    bob, _ = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     async with await call(bob) as stream:
         await stream.send_all(start)
         assert b"" == await stream.receive_some()
     assert "never said hello" in caplog.text
 
 
-async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, office, monkeypatch):
+async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, issuer, monkeypatch):
     """The outbox works behind TLS as before."""
     monkeypatch.setattr(connection, "READ_BYTES", 1000)
-    ann, _ = await open_links(nursery, "ann", tls=office.issue("ann"))
-    bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob"))
+    ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
+    bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     ann.learn("bob", bob.address)
     sends = [Send("bob", TimeoutNow(number)) for number in range(20_000)]
     for start in range(0, len(sends), 1000):
@@ -259,38 +259,38 @@ async def test_a_reader_that_is_slow_gets_everything_through_tls(nursery, office
     assert [send.message for send in sends] == [event.message for event in mailbox.events]
 
 
-async def test_damage_on_the_way_ends_the_connection(nursery, office, caplog):
+async def test_damage_on_the_way_ends_the_connection(nursery, issuer, caplog):
     """Modified data is rejected, and the reason is reported."""
-    bob, mailbox = await open_links(nursery, "bob", tls=office.issue("bob"))
+    bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob"))
     raw = await call(bob)
-    async with await office.issue("ann").dial(raw, "bob") as stream:
+    async with await issuer.issue("ann").dial(raw, "bob") as stream:
         await greet(stream, Hello("test", "ann"), limit=LIMIT, magic=b"")
         await raw.send_all(bytes(100))
         await wait_until(lambda: "bob closes the connection from ann: TLS broke" in caplog.text)
     assert [] == mailbox.events
 
 
-def test_files_that_do_not_fit_are_refused_at_once(office, tmp_path):
+def test_files_that_do_not_fit_are_refused_at_once(issuer, tmp_path):
     """Missing, mixed up, or encrypted: one error, and no question to a terminal."""
-    ann, bob = office.issue("ann"), office.issue("bob")
+    ann, bob = issuer.issue("ann"), issuer.issue("bob")
     encrypted = serialization.load_pem_private_key(ann.key.read_bytes(), None).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
         serialization.BestAvailableEncryption(b"secret"),
     )
-    for key in (bob.key, tmp_path / "missing", ann.authority, office.write(encrypted)):
+    for key in (bob.key, tmp_path / "missing", ann.authority, issuer.write(encrypted)):
         with pytest.raises(ConfigError, match="nothing was started"):
             Tls(ann.certificate, key, ann.authority)
     with pytest.raises(ConfigError, match="nothing was started"):
         Tls(ann.certificate, ann.key, ann.key)
 
 
-async def test_a_cluster_runs_over_tls(real_cluster, office):
+async def test_a_cluster_runs_over_tls(real_cluster, issuer):
     """Elect, propose, lose the leader, go on."""
     cluster = real_cluster
     addresses: dict[str, str] = {}
     cluster.make_link = lambda name: TcpLinks(
-        name, "test", listen=("127.0.0.1", 0), tls=office.issue(name), random=Random(name)
+        name, "test", listen=("127.0.0.1", 0), tls=issuer.issue(name), random=Random(name)
     )
     await cluster.start()
     for name, link in cluster.links.items():
@@ -312,15 +312,15 @@ def replace_files(old, new, *names):
         Path(getattr(old, name)).write_bytes(Path(getattr(new, name)).read_bytes())
 
 
-async def test_a_renewed_certificate_needs_no_restart(nursery, office, caplog):
+async def test_a_renewed_certificate_needs_no_restart(nursery, issuer, caplog):
     """The next connection uses the new files."""
-    tls = office.issue("somebody.else")
-    ann, _ = await open_links(nursery, "ann", tls=office.issue("ann"))
+    tls = issuer.issue("somebody.else")
+    ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=tls)
     ann.learn("bob", bob.address)
     ann.send([Send("bob", TimeoutNow(1))])
     await wait_until(lambda: "is for somebody.else, not for bob" in caplog.text)
-    replace_files(tls, office.issue("bob"))
+    replace_files(tls, issuer.issue("bob"))
 
     def try_again():
         ann.send([Send("bob", TimeoutNow(2))])
@@ -330,12 +330,12 @@ async def test_a_renewed_certificate_needs_no_restart(nursery, office, caplog):
 
 
 async def test_the_old_certificate_stays_in_use_while_the_new_files_do_not_fit(
-    nursery, office, caplog
+    nursery, issuer, caplog
 ):
     """They are replaced one after the other; a mistake is logged once."""
-    tls = office.issue("bob")
-    replace_files(tls, office.issue("bob"), "key")
-    ann, _ = await open_links(nursery, "ann", tls=office.issue("ann"))
+    tls = issuer.issue("bob")
+    replace_files(tls, issuer.issue("bob"), "key")
+    ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=tls)
     ann.learn("bob", bob.address)
     ann.send([Send("bob", TimeoutNow(1))])

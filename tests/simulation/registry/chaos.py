@@ -161,7 +161,7 @@ class Trial:
     sites: Mapping[str, Site]
     observer: Invariants
     workload: Workload
-    troubles: Sequence[Callable[[], None]] = ()
+    fault_kinds: Sequence[Callable[[], None]] = ()
     """The kinds of faults in this run."""
 
     @classmethod
@@ -199,16 +199,16 @@ class Trial:
 
     def choose(self) -> None:
         """Draw the kinds of faults for this run."""
-        troubles: list[Callable[[], None]] = [
+        fault_kinds: list[Callable[[], None]] = [
             self.cut, self.cut, self.lose, self.freeze, self.freeze, self.jump,
             self.crash, self.crash, self.leave, self.way.heal,
         ]  # fmt: skip
         random = self.world.random
-        self.troubles = random.sample(troubles, random.randint(2, len(troubles)))
+        self.fault_kinds = random.sample(fault_kinds, random.randint(2, len(fault_kinds)))
 
     def disturb(self) -> None:
         """Inject one fault."""
-        self.world.random.choice(self.troubles)()
+        self.world.random.choice(self.fault_kinds)()
         if self.world.random.random() < 0.3:
             self.way.heal()
 
@@ -219,7 +219,7 @@ class Trial:
 
     # Faults.
 
-    def anybody(self) -> Site:
+    def random_site(self) -> Site:
         """Draw a machine; servers, and of these the leader, are drawn most."""
         random, leader = self.world.random, self.leader()
         if leader is not None and random.random() < 0.4:
@@ -236,7 +236,7 @@ class Trial:
 
     def cut(self) -> None:
         """Cut off a machine, or two of them."""
-        group = self.anybody().id, self.anybody().id
+        group = self.random_site().id, self.random_site().id
         one_way = self.world.random.random() < 0.3
         self.world.counts["cuts"] += 1
         self.world.network.cut(group, self.lan.machines, one_way=one_way)
@@ -250,16 +250,16 @@ class Trial:
     def freeze(self) -> None:
         """Pause a process for a while."""
         self.world.counts["pauses"] += 1
-        self.world.freeze(self.anybody(), self.world.random.choice((0.5, 2.0, 8.0)))
+        self.world.freeze(self.random_site(), self.world.random.choice((0.5, 2.0, 8.0)))
 
     def jump(self) -> None:
         """Let a clock jump ahead."""
         self.world.counts["jumps"] += 1
-        self.world.jump(self.anybody(), self.world.random.uniform(0.1, 4.0))
+        self.world.jump(self.random_site(), self.world.random.uniform(0.1, 4.0))
 
     def crash(self) -> None:
         """Kill a process, and start it again later."""
-        site = self.anybody()
+        site = self.random_site()
         if site.process is not None:
             self.world.counts["crashes"] += 1
             self.world.kill(site)

@@ -1,8 +1,8 @@
 """Starts, monitors and kills the demo's processes, and removes their files.
 
 Each child runs in its own session, so Ctrl-C reaches only the demo, which then stops the children.
-Each child also exits if the demo is killed (see `leash`). The demo signals only its own children,
-and only before it has reaped them, so their process IDs cannot have been reused.
+Each child also exits if the demo is killed (see `exit_with_parent`). The demo signals only its own
+children, and only before it has reaped them, so their process IDs cannot have been reused.
 """
 
 from __future__ import annotations
@@ -111,11 +111,17 @@ class Supervisor:
         return cls(keep.resolve(), keep=True)
 
     def start(self, name: str, module: str, *arguments: str, piped: bool = False) -> Child:
-        """Start `python -m module arguments...`; call this from the main thread (see `leash`)."""
+        """Start `python -m module arguments...` from the main thread; see `exit_with_parent`."""
         reading = writing = None
         if piped:
             reading, writing = os.pipe()
-        command = [sys.executable, "-m", "catalog.interfaces.demo.leash", str(os.getpid()), module]
+        command = [
+            sys.executable,
+            "-m",
+            "catalog.interfaces.demo.exit_with_parent",
+            str(os.getpid()),
+            module,
+        ]
         log = self.directory / f"{name}.log"
         try:
             with log.open("ab") as errors:

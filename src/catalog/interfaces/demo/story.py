@@ -12,11 +12,11 @@ from attrs import define, field
 
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.cluster import AgentProcess, Cluster
+from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.load import Ledger, Writer, start_writers, stop_writers
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
-from catalog.interfaces.demo.witness import Witness
 from catalog.requests import Consistency
 
 __all__ = ["Story"]
@@ -42,7 +42,7 @@ class Story:
     """The nursery for background tasks."""
     seconds: float
     """The duration of the load phase without failures."""
-    witness: Witness = field(init=False)
+    monitor: ConsumerMonitor = field(init=False)
     ledger: Ledger = field(factory=Ledger)
     writers: list[Writer] = field(factory=list)
     providers: dict[str, tuple[AgentProcess, Child]] = field(factory=dict)
@@ -106,13 +106,13 @@ class Story:
             followers[0].address,
             piped=True,
         )
-        self.witness = Witness(scene.consumer)
-        self.nursery.start_soon(self.witness.listen, consumer)
+        self.monitor = ConsumerMonitor(scene.consumer)
+        self.nursery.start_soon(self.monitor.listen, consumer)
         with trio.move_on_after(START_SECONDS):
-            await self.witness.wait_list(has=frozenset(self.providers))
+            await self.monitor.wait_list(has=frozenset(self.providers))
             scene.tell(f"the consumer found {', '.join(self.providers)} and calls them", "good")
             return
-        missing = sorted(set(self.providers) - self.witness.sees)
+        missing = sorted(set(self.providers) - self.monitor.sees)
         raise Failure(
             f"within {START_SECONDS:.0f} s the consumer did not find {', '.join(missing)}"
         )
@@ -182,7 +182,7 @@ class Story:
         staying = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
 
         async def gone() -> None:
-            await self.witness.wait_list(has=staying, lacks=frozenset(names))
+            await self.monitor.wait_list(has=staying, lacks=frozenset(names))
 
         took = await self.scene.within(
             limit, gone, f"{who} was killed and did not leave the consumer's list"
@@ -214,12 +214,12 @@ class Story:
     async def _check(self) -> None:
         await self.scene.within(
             RECOVER_SECONDS,
-            lambda: self.witness.wait_calls(CALLS),
+            lambda: self.monitor.wait_calls(CALLS),
             f"the consumer did not get {CALLS} more calls answered after the last kill",
         )
         await stop_writers(self.writers)
         survivors = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
-        self.witness.check(self.scene, sees=survivors, blameless=survivors)
+        self.monitor.check(self.scene, sees=survivors, blameless=survivors)
         await self._check_writes()
 
     async def _check_writes(self) -> None:

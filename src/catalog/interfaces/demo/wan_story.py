@@ -14,6 +14,7 @@ from attrs import define, field
 
 import catalog
 from catalog.interfaces.cli.exit_status import Failure
+from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.load import start_writers, stop_writers
@@ -21,7 +22,6 @@ from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
-from catalog.interfaces.demo.witness import Witness
 
 __all__ = ["WanStory", "links_between"]
 
@@ -74,7 +74,7 @@ class WanStory:
     relay: Relay = field(init=False)
     places: list[Datacenter] = field(factory=list)
     """All data centres; the consumer is in the first."""
-    witness: Witness = field(init=False)
+    monitor: ConsumerMonitor = field(init=False)
 
     async def play(self) -> None:
         """Go through all phases.
@@ -133,12 +133,12 @@ class WanStory:
             *("--host", here.site.host(CONSUMER_HOST)),
             piped=True,
         )
-        self.witness = Witness(scene.consumer)
-        self.nursery.start_soon(self.witness.listen, consumer)
+        self.monitor = ConsumerMonitor(scene.consumer)
+        self.nursery.start_soon(self.monitor.listen, consumer)
         with trio.move_on_after(START_SECONDS):
             for place in self.places:
                 await place.wait_offered()
-            await self.witness.wait_list(has=here.offers)
+            await self.monitor.wait_list(has=here.offers)
             scene.tell(f"the consumer in {here.name} found {', '.join(here.providers)}", "good")
             return
         raise Failure(f"the services were not found within {START_SECONDS:.0f} s")
@@ -160,14 +160,14 @@ class WanStory:
     # Failures.
 
     async def _kill_providers(self) -> None:
-        scene, witness = self.scene, self.witness
+        scene, monitor = self.scene, self.monitor
         here, nearest, *_ = self.places
         scene.tell(f"SIGKILL to {', '.join(here.providers)}, all of {here.name}", "kill")
         here.kill_providers()
 
         async def answered() -> None:
-            await witness.wait_list(has=nearest.offers, lacks=here.offers)
-            await witness.wait_calls(1)
+            await monitor.wait_list(has=nearest.offers, lacks=here.offers)
+            await monitor.wait_calls(1)
 
         took = await scene.within(
             RECOVER_SECONDS, answered, f"no provider in {nearest.name} had answered the consumer"
@@ -180,7 +180,7 @@ class WanStory:
     async def _call_on(self, when: str) -> None:
         await self.scene.within(
             RECOVER_SECONDS,
-            lambda: self.witness.wait_calls(CALLS),
+            lambda: self.monitor.wait_calls(CALLS),
             f"the consumer did not get {CALLS} calls answered {when}",
         )
 
@@ -192,7 +192,7 @@ class WanStory:
         away = frozenset[str]().union(*(place.offers for place in others))
         took = await scene.within(
             RECOVER_SECONDS,
-            lambda: self.witness.wait_list(has=here.offers, lacks=away),
+            lambda: self.monitor.wait_list(has=here.offers, lacks=away),
             f"the consumer did not come back to {here.name}",
         )
         if took is not None:
@@ -261,7 +261,7 @@ class WanStory:
         for place in self.places:
             await stop_writers(place.writers)
         blameless = frozenset[str]().union(*(place.offers for place in others))
-        self.witness.check(scene, sees=here.offers, blameless=blameless)
+        self.monitor.check(scene, sees=here.offers, blameless=blameless)
         scene.summary.lost_writes = 0
         for place in self.places:
             written = place.ledger.acknowledged

@@ -47,7 +47,7 @@ def children_of(demo: int) -> dict[int, str]:
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
             line = path.read_text().replace("\0", " ")
-            if f"catalog.interfaces.demo.leash {demo} " in line:
+            if f"catalog.interfaces.demo.exit_with_parent {demo} " in line:
                 found[int(path.parent.name)] = line
     return found
 

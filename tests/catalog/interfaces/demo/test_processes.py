@@ -1,4 +1,4 @@
-"""The demo's processes: started, watched, killed, cleared away; and what the leash is for."""
+"""The demo's processes: started, watched, killed, cleared away; and their exit with the parent."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def supervisor() -> Iterator[Supervisor]:
 @pytest.fixture
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], str]:
     """Make a module that children can run out of a few lines."""
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
 
     def module(text: str) -> str:
         (tmp_path / "lines.py").write_text(textwrap.dedent(text))
@@ -109,7 +109,7 @@ def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-def test_a_child_on_the_leash_dies_with_its_parent(module: Callable[[str], str]) -> None:
+def test_a_child_dies_with_its_parent(module: Callable[[str], str]) -> None:
     """Also when the parent is killed and can clear nothing away."""
     name = module("import os, time; print(os.getpid(), flush=True); time.sleep(60)")
     parent = subprocess.Popen(
@@ -130,16 +130,23 @@ def test_a_child_on_the_leash_dies_with_its_parent(module: Callable[[str], str])
 
 PARENT = """
 import os, subprocess, sys
-leash = [sys.executable, "-m", "catalog.interfaces.demo.leash", str(os.getpid()), sys.argv[1]]
-subprocess.Popen(leash).wait()
+wrapper = "catalog.interfaces.demo.exit_with_parent"
+line = [sys.executable, "-m", wrapper, str(os.getpid()), sys.argv[1]]
+subprocess.Popen(line).wait()
 """
 
 
 def test_a_child_without_a_parent_exits_at_once(module: Callable[[str], str]) -> None:
     """The parent may exit before the child starts to watch it."""
     name = module("print('alive')")
-    leash = [sys.executable, "-m", "catalog.interfaces.demo.leash", str(os.getppid()), name]
+    line = [
+        sys.executable,
+        "-m",
+        "catalog.interfaces.demo.exit_with_parent",
+        str(os.getppid()),
+        name,
+    ]
 
-    done = subprocess.run(leash, capture_output=True, check=False)
+    done = subprocess.run(line, capture_output=True, check=False)
 
     assert (-signal.SIGKILL, b"") == (done.returncode, done.stdout)

@@ -1,4 +1,4 @@
-"""The work of the demo: a provider that counts words, a ledger, a witness, a verdict."""
+"""The work of the demo: a provider that counts words, a ledger, a monitor, a verdict."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ import trio
 import trio.testing
 
 from catalog.interfaces.demo.consumer import Consumer, post, texts
+from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.load import Ledger, value_of
 from catalog.interfaces.demo.provider import BODY_BYTES_MAX, WordServer, count_words
 from catalog.interfaces.demo.run import verdict
 from catalog.interfaces.demo.scene import ConsumerReport, Scene, Summary
-from catalog.interfaces.demo.witness import Witness
 from catalog.values.model import Instance, Node, Service
 
 
@@ -132,46 +132,46 @@ def test_values_differ_from_key_to_key() -> None:
     assert len({value_of(f"demo/w0/{number}") for number in range(100)}) == 100
 
 
-async def test_a_witness_knows_the_list_and_the_counts() -> None:
+async def test_a_monitor_knows_the_list_and_the_counts() -> None:
     """Lists replace each other, counts are the last ones said, the rate is of the last two."""
-    witness = Witness(ConsumerReport())
+    monitor = ConsumerMonitor(ConsumerReport())
     counts = {"wrong": 0, "errors": {"a": 1}}
-    witness.take({"list": ["a", "b"], "index": 4}, now=0.0)
-    witness.take({"calls": 10, **counts}, now=1.0)
-    witness.take({"calls": 30, **counts}, now=3.0)
-    witness.take({"list": ["b"], "index": 7}, now=3.0)
+    monitor.take({"list": ["a", "b"], "index": 4}, now=0.0)
+    monitor.take({"calls": 10, **counts}, now=1.0)
+    monitor.take({"calls": 30, **counts}, now=3.0)
+    monitor.take({"list": ["b"], "index": 7}, now=3.0)
 
-    await witness.wait_list(has=frozenset("b"), lacks=frozenset("a"))
-    assert frozenset("b") == witness.sees
+    await monitor.wait_list(has=frozenset("b"), lacks=frozenset("a"))
+    assert frozenset("b") == monitor.sees
     assert (30, 10.0, {"a": 1}) == (
-        witness.report.calls,
-        witness.report.rate,
-        witness.report.errors,
+        monitor.report.calls,
+        monitor.report.rate,
+        monitor.report.errors,
     )
-    assert not witness.went_back()
+    assert not monitor.went_back()
 
 
-def test_a_witness_notices_an_older_list() -> None:
+def test_a_monitor_notices_an_older_list() -> None:
     """A later list with a smaller index is what a consumer must never see."""
-    witness = Witness(ConsumerReport())
-    witness.take({"list": [], "index": 7}, now=0.0)
-    witness.take({"list": [], "index": 4}, now=1.0)
+    monitor = ConsumerMonitor(ConsumerReport())
+    monitor.take({"list": [], "index": 7}, now=0.0)
+    monitor.take({"list": [], "index": 4}, now=1.0)
 
-    assert witness.went_back()
+    assert monitor.went_back()
 
 
-async def test_a_witness_blames_whom_it_should() -> None:
+async def test_a_monitor_reports_unexpected_errors() -> None:
     """No call to one that lived may fail, no answer be wrong, and the list is as it must be."""
     scene = Scene()
-    witness = Witness(scene.consumer)
-    witness.take({"list": ["a"], "index": 4}, now=0.0)
-    witness.take({"calls": 9, "wrong": 0, "errors": {"killed": 3}}, now=1.0)
-    witness.check(scene, sees=frozenset("a"), blameless=frozenset("a"))
+    monitor = ConsumerMonitor(scene.consumer)
+    monitor.take({"list": ["a"], "index": 4}, now=0.0)
+    monitor.take({"calls": 9, "wrong": 0, "errors": {"killed": 3}}, now=1.0)
+    monitor.check(scene, sees=frozenset("a"), blameless=frozenset("a"))
     assert scene.summary.failed == []
     assert (9, 3) == (scene.summary.consumer_calls, scene.summary.consumer_errors)
 
-    witness.take({"calls": 9, "wrong": 1, "errors": {"a": 1}}, now=2.0)
-    witness.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
+    monitor.take({"calls": 9, "wrong": 1, "errors": {"a": 1}}, now=2.0)
+    monitor.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
     assert scene.summary.failed == [
         "1 answers of providers were wrong",
         "calls to a, which lived, failed",

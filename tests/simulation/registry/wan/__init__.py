@@ -2,5 +2,5 @@
 
 federation  one run from a seed: faults between and within the data centres, then a quiet time
 borders     properties that hold between data centres
-travellers  users that send requests to their own and to other data centres
+workload    users that send requests to their own and to other data centres
 """

@@ -30,7 +30,7 @@ from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of
 from tests.simulation.registry.site import Agent, Lan, Site
 from tests.simulation.registry.wan.borders import REUNION_SECONDS, Borders
-from tests.simulation.registry.wan.travellers import Travellers
+from tests.simulation.registry.wan.workload import WanWorkload
 from tests.simulation.registry.world import World
 
 __all__ = ["Federation", "connect", "joined", "run"]
@@ -99,7 +99,7 @@ class Federation:
     trials: Mapping[str, chaos.Trial]
     """By data centre."""
     borders: Borders
-    travellers: Travellers
+    workload: WanWorkload
 
     @classmethod
     def of(cls, random: Random, datacenters: int) -> Self:
@@ -117,11 +117,11 @@ class Federation:
             for lan in lans
         }
         borders = Borders(world, observers, well=dict.fromkeys(observers, 0.0))
-        travellers = Travellers(borders)
-        travellers.install()
+        workload = WanWorkload(borders)
+        workload.install()
         for one, other in permutations(observers, 2):
             trials[other].workload.install_guests(trials[one].sites["c1"], other)
-        return cls(world, trials, borders, travellers)
+        return cls(world, trials, borders, workload)
 
     def play(self, seconds: float) -> None:
         """Run all phases."""
@@ -140,7 +140,7 @@ class Federation:
     def phase(self, seconds: float) -> None:
         """Run one phase with WAN faults, and local faults in some data centres."""
         world, random = self.world, self.world.random
-        self.change_weather()
+        self.change_links()
         if random.random() < 0.3:
             self.mistake()
         restless = []
@@ -166,16 +166,16 @@ class Federation:
 
     # WAN faults.
 
-    def change_weather(self) -> None:
+    def change_links(self) -> None:
         """Draw new WAN faults."""
         self.clear()
-        weathers: list[Callable[[], None]] = [
+        link_faults: list[Callable[[], None]] = [
             self.clear, self.slow_down, self.sever, self.part, self.mute, self.thin_out,
         ]  # fmt: skip
-        weather = self.world.random.choice(weathers)
-        weather()
-        self.borders.whole = weather in (self.clear, self.slow_down)
-        self.borders.counts[f"weather: {weather.__name__}"] += 1
+        link_fault = self.world.random.choice(link_faults)
+        link_fault()
+        self.borders.whole = link_fault in (self.clear, self.slow_down)
+        self.borders.counts[f"links: {link_fault.__name__}"] += 1
 
     def clear(self) -> None:
         """Let everything pass between data centres."""
@@ -235,7 +235,7 @@ class Federation:
     def calm_down(self) -> None:
         """Heal everything, and see all of them meet again."""
         world = self.world
-        self.travellers.stopped = True
+        self.workload.stopped = True
         for trial in self.trials.values():
             trial.heal()
         self.clear()

@@ -72,15 +72,15 @@ def measure(
         for site in world.sites.values():
             world.start(site)
         world.run(SETTLING_SECONDS)
-        abroad = [way for (one, other), way in world.network.ways.items() if one != other]
-        before = [(way.bytes, way.packets) for way in abroad]
+        remote = [way for (one, other), way in world.network.ways.items() if one != other]
+        before = [(way.bytes, way.packets) for way in remote]
         world.run(seconds)
         for site in world.sites.values():
             world.kill(site)
     total = seconds * datacenters * servers
     return Traffic(
-        sum(way.bytes - size for way, (size, _) in zip(abroad, before, strict=True)) / total,
-        sum(way.packets - packets for way, (_, packets) in zip(abroad, before, strict=True))
+        sum(way.bytes - size for way, (size, _) in zip(remote, before, strict=True)) / total,
+        sum(way.packets - packets for way, (_, packets) in zip(remote, before, strict=True))
         / total,
     )
 

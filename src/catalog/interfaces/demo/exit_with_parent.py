@@ -1,8 +1,8 @@
 """Run a module as `python -m` would, and die when the parent does, however it dies.
 
-`python -m catalog.interfaces.demo.leash PARENT MODULE ARGUMENT...` is how the demo starts each of
-its processes: a demo that is killed with SIGKILL cannot stop its children, so they must exit by
-themselves.
+The demo starts each of its processes through this module, with the arguments
+`PARENT MODULE ARGUMENT...`. A demo that is killed with SIGKILL cannot stop its children, so they
+must exit by themselves.
 
 On Linux the kernel does it: PR_SET_PDEATHSIG sends the signal when the thread that started us
 ends, so the demo starts children from its main thread only. Elsewhere a thread looks twice a

@@ -20,7 +20,7 @@ from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.wan.borders import Borders, Fate
 from tests.simulation.registry.workload import SERVICES
 
-__all__ = ["Travellers"]
+__all__ = ["WanWorkload"]
 
 SOON_SECONDS = 1.0
 """The timeout of a local request: a hundred times its usual duration."""
@@ -29,7 +29,7 @@ AFAR_SECONDS = 3.0
 
 
 @define
-class Travellers:
+class WanWorkload:
     """The users of all data centres."""
 
     borders: Borders

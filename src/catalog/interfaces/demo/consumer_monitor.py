@@ -11,11 +11,11 @@ from attrs import define, field
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import ConsumerReport, Scene
 
-__all__ = ["Witness"]
+__all__ = ["ConsumerMonitor"]
 
 
 @define(eq=False)
-class Witness:
+class ConsumerMonitor:
     """The consumer's reported state, kept up to date by `listen`."""
 
     report: ConsumerReport
