@@ -10,7 +10,8 @@ import pytest
 
 from quorum.core.effects import Role
 from quorum.testing.simulation import run
-from quorum.testing.simulation.timeline import bands, newest, page, spells, text
+from quorum.testing.simulation.pages import text
+from quorum.testing.simulation.player import page
 from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Step
 from tests.simulation.raft.__main__ import main
 
@@ -61,47 +62,6 @@ def test_text_has_a_line_for_all_that_happened_in_order():
     assert expected.splitlines() == list(text(RECORDS))
 
 
-def test_role_periods_have_no_gaps():
-    """The periods cover the time from its first start to the end."""
-    actual = [(s.node, s.begin, s.end, s.state, s.term) for s in spells(RECORDS)]
-
-    assert [
-        ("n1", 0.0, 1.0, "follower", 0),
-        ("n2", 0.0, 2.5, "follower", 0),
-        ("n1", 1.0, 1.5, "candidate", 1),
-        ("n1", 1.5, 2.0, "leader", 1),
-        ("n1", 2.0, 2.5, "down", 1),
-    ] == actual
-
-
-def test_partitions_last_until_the_next_word_about_the_network():
-    """Pauses say themselves how long they last; a partition may outlast the run."""
-    assert [Note(1.2, "n2", "sleeps", 1.6), Note(1.1, "", "partition: ring", 1.6)] == bands(RECORDS)
-    assert [Note(1.1, "", "partition: ring", 1.5)] == bands([RECORDS[4], RECORDS[6]])
-
-
-def test_a_page_shows_the_last_steps_and_knows_how_they_began():
-    """Less is drawn, but who led when it begins is known."""
-    data = data_of(page(RECORDS, title="t", steps=1))
-
-    assert [1.8] == [step["time"] for step in data["steps"]]
-    assert ("n1", 1.8, "leader") in [(s["node"], s["begin"], s["state"]) for s in data["spells"]]
-    assert not any(spell["elected"] for spell in data["spells"])
-    assert "1 of 3 steps" in data["subtitle"]
-    assert list(RECORDS) == list(newest(RECORDS, 0)) == list(newest(RECORDS, 3))
-
-
-def test_a_page_has_everything_that_text_has():
-    """Messages with their fate, steps, the commit that rose, the violation."""
-    data = data_of(page(RECORDS, title="t"))
-
-    assert ["n1", "n2"] == data["nodes"]
-    assert [False, False, True] == [step["rose"] for step in data["steps"]]
-    assert ["lost", "arrived"] == [flight["fate"] for flight in data["flights"]]
-    assert data["notes"][-1]["text"].startswith("VIOLATION")
-    assert [1.5] == [spell["begin"] for spell in data["spells"] if spell["elected"]]
-
-
 def test_data_in_a_page_is_escaped():
     """Texts of a run (commands, names, exceptions) are data, whatever they contain."""
     evil = "</script><script>alert(1)</script><!-- & $data ${title} \u2028"
@@ -114,20 +74,20 @@ def test_data_in_a_page_is_escaped():
     assert "<script>alert" not in whole
     assert 2 == whole.count("<script") == whole.count("</script>")
     assert evil == data_of(whole)["title"]
-    assert evil == data_of(whole)["steps"][0]["events"][0]
+    assert evil == data_of(whole)["frames"][0]["node"]
 
 
 def test_a_page_needs_nothing_from_outside():
     """The only URL in the page is the SVG namespace."""
     addresses = re.findall(r"""\w+://[^\s"'<]+""", page(RECORDS, title="t"))
 
-    assert ["http://www.w3.org/2000/svg"] == addresses
+    assert {"http://www.w3.org/2000/svg"} == set(addresses)
     assert not re.search(r"\b(src|href|@import|url\((?!#))", page(RECORDS, title="t"))
 
 
 def test_an_empty_trace_makes_a_page():
     """Nothing happened, and that can be seen."""
-    assert [] == data_of(page([], title="t"))["steps"]
+    assert [] == data_of(page([], title="t"))["frames"]
 
 
 @pytest.mark.parametrize("seed", [4, 7])
@@ -158,7 +118,7 @@ def test_the_command_writes_both_forms(tmp_path, capsys, monkeypatch):
 
     promise = json.loads(capsys.readouterr().out)["violations"][0]["promise"]
     assert f"VIOLATION of {promise}" in (tmp_path / "seed-3.txt").read_text().splitlines()[-1]
-    assert promise in data_of((tmp_path / "seed-3.html").read_text())["title"]
+    assert promise in data_of((tmp_path / "seed-3-play.html").read_text())["title"]
 
 
 def test_only_seeds_with_a_violation_are_written_in_a_sweep(tmp_path, capsys):

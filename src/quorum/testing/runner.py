@@ -141,7 +141,7 @@ def _failure(report: Report, again: Report, pages: Path) -> SimulationFailed:
     if again.violations:
         again.violations[0].replay = repeat
         pages.mkdir(parents=True, exist_ok=True)
-        write(pages, again, 0)
+        write(pages, again)
         lines.append(f"  watch it: {(pages / f'seed-{seed}-play.html').absolute()}")
     lines.append(f"  repeat it: {repeat}")
     if again.digests != report.digests:

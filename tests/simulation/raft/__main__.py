@@ -32,7 +32,14 @@ def main(arguments: list[str] | None = None) -> int:
     )
     parser.add_argument("--nodes", type=int, default=3, help="voters at the start (default 3)")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of text")
-    pages.add_options(parser)
+    parser.add_argument(
+        "--trace",
+        nargs="?",
+        const=".",
+        metavar="DIR",
+        help="write seed-N.txt and seed-N-play.html into DIR (default: here) for each seed that "
+        "has a violation, and always for a single seed",
+    )
     search.add_options(parser)
     link_table.add_options(parser)
     options = parser.parse_args(arguments)
@@ -56,7 +63,7 @@ def main(arguments: list[str] | None = None) -> int:
     for seed in range(options.first, options.first + options.seeds):
         report = run(seed, steps=options.steps, nodes=options.nodes, trace=bool(options.trace))
         if options.trace and (report.violations or options.seeds == 1):
-            pages.write(Path(options.trace), report, options.last)
+            pages.write(Path(options.trace), report)
         report.timeline.clear()
         total.add(report)
     seconds = perf_counter() - begin

@@ -1,45 +1,45 @@
-"""Writes a traced run to disk as text, as a timeline and as an animation."""
+"""Writes a traced run to disk as text and as an animation."""
 
 from __future__ import annotations
 
-import argparse
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from quorum.testing.simulation import player, timeline
+from quorum.testing.simulation import player
 from quorum.testing.simulation.report import Report
+from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Step
 
 
-def add_options(parser: argparse.ArgumentParser) -> None:
-    """The options of `--trace`."""
-    parser.add_argument(
-        "--trace",
-        nargs="?",
-        const=".",
-        metavar="DIR",
-        help="write what happened into DIR (default: here) for each seed that has a violation, "
-        "and always for a single seed: seed-N.txt to read, seed-N.html to study, "
-        "seed-N-play.html to watch",
-    )
-    parser.add_argument(
-        "--last",
-        type=int,
-        default=timeline.STEPS,
-        help=f"steps at the end of a run that seed-N.html shows (default {timeline.STEPS}; 0: all)",
-    )
-
-
-def write(directory: Path, report: Report, steps: int) -> None:
-    """Write the trace of one seed. The timeline has only the last steps (0: all)."""
+def write(directory: Path, report: Report) -> None:
+    """Write the trace of one seed as `seed-N.txt` and `seed-N-play.html`."""
     (seed,) = report.digests
     name = directory / f"seed-{seed}"
-    title, subtitle = f"seed {seed}: no promise was broken", ""
+    title, subtitle = f"seed {seed}: no invariant was violated", ""
     if report.violations:
         found = report.violations[0]
         title = f"seed {seed}: {found.promise}: {found.detail.partition(chr(10))[0]}"
         subtitle = f"Replay: {found.replay}"
-    lines = "".join(f"{line}\n" for line in timeline.text(report.timeline))
+    lines = "".join(f"{line}\n" for line in text(report.timeline))
     name.with_suffix(".txt").write_text(lines, "utf-8")
-    lanes = timeline.page(report.timeline, title=title, subtitle=subtitle, steps=steps)
-    name.with_suffix(".html").write_text(lanes, "utf-8")
     film = player.page(report.timeline, title=title, subtitle=subtitle)
     (directory / f"seed-{seed}-play.html").write_text(film, "utf-8")
+
+
+def text(records: Iterable[Record]) -> Iterator[str]:
+    """Yield one line per record; `<` marks events and `>` marks effects."""
+    for record in records:
+        where = f"{record.time:10.4f}  {record.node:<3}"
+        match record:
+            case Step(role=role, term=term, commit=commit):
+                head = f"{where} {role.value:<9} t{term:<3} c{commit:<4} "
+                for event in record.events or ("deadline",):
+                    yield f"{head} < {event}"
+                    head = " " * len(head)
+                for effect in record.effects:
+                    yield f"{head}   > {effect}"
+            case Flight(fate=Fate.LOST):
+                yield f"{where} x lost on its way to {record.to}: {record.text}"
+            case Remark(text=said):
+                yield f"{where} {said}"
+            case Note(until=until):
+                yield f"{where} {record.text}" + ("" if until is None else f" until {until:.4f}")

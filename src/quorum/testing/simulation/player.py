@@ -8,6 +8,7 @@ frame in which it was sent, and arrives in the one in which its receiver acts on
 from __future__ import annotations
 
 import html
+import json
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from importlib.resources import files
@@ -16,7 +17,6 @@ from typing import Any
 
 from quorum.core.messages import NodeId
 from quorum.testing.simulation.story import describe_fault
-from quorum.testing.simulation.timeline import embedded
 from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Scene
 
 LOST_FRAMES = 3
@@ -38,7 +38,7 @@ def page(records: Sequence[Record], *, title: str, subtitle: str = "") -> str:
         "flights": list(_flights(records, shown)),
     }
     template = _Page((files("quorum.testing.simulation") / "player.html").read_text("utf-8"))
-    return template.substitute(title=html.escape(title), data=embedded(data))
+    return template.substitute(title=html.escape(title), data=_embedded(data))
 
 
 def _is_shown(record: Record) -> bool:
@@ -108,3 +108,9 @@ def _flights(records: Iterable[Record], shown: Sequence[Record]) -> Iterable[dic
             }
         elif _is_shown(record):
             begun += 1
+
+
+def _embedded(data: object) -> str:
+    """Return JSON that is escaped for a script element."""
+    dumped = json.dumps(data, separators=(",", ":"))  # pure ASCII
+    return dumped.replace("&", "\\u0026").replace("<", "\\u003c").replace(">", "\\u003e")

@@ -57,7 +57,7 @@ class Report:
     digests: dict[int, str] = field(factory=dict)
     """By seed: equal digests are equal runs."""
     timeline: list[Record] = field(factory=list)
-    """The events of a traced run in order; `timeline` formats them."""
+    """The events of a traced run in order; `pages` formats them."""
 
     def add(self, other: Report) -> None:
         """Add the results of another run."""

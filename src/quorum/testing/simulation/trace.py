@@ -1,7 +1,7 @@
 """Records a run, as a hash for comparing runs and optionally as a list of records.
 
 The records are in chronological order: a server's events and effects (`Step`), its resulting state
-(`Scene`), messages (`Flight`), faults (`Note`) and client operations (`Remark`). `timeline` and
+(`Scene`), messages (`Flight`), faults (`Note`) and client operations (`Remark`). `pages` and
 `player` render them.
 """
 
