@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry
 
+from quorum.batteries import Counter
 from quorum.metrics import exported
 from quorum.settings import load_settings
+from quorum.testing import open_cluster
 from rumor import open_agent
 from rumor.metrics import families
 
@@ -18,13 +20,12 @@ DEPLOY = Path(__file__).resolve().parents[1] / "deploy"
 
 
 @pytest.mark.parametrize("name", ["grafana.json", "alerts.yml"])
-async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_clock, cluster, name):
+async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_clock, name):
     """By name; a metric that is renamed leaves no empty panel behind."""
-    await cluster.start()
-    leader = await cluster.leader()
     registry = CollectorRegistry()
-    with exported(leader, registry):
-        there = {sample.name for family in registry.collect() for sample in family.samples}
+    async with open_cluster(Counter) as cluster:
+        with exported((await cluster.leader()), registry):
+            there = {sample.name for family in registry.collect() for sample in family.samples}
     async with open_agent("ada") as agent:
         gossip = families("ada", agent.statistics())
         there |= {sample.name for family in gossip for sample in family.samples}

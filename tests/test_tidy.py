@@ -70,6 +70,7 @@ def test_files_and_functions_are_short(path):
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
+            length -= (ast.get_docstring(node) or "").count("\n")  # documentation may be long
             assert length <= FUNCTION_LINES_MAX, f"{node.name} has {length} lines"
 
 

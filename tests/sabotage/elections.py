@@ -129,7 +129,7 @@ def votes_counted_by_number(patch):
     patch.setattr(
         election,
         "on_vote_reply",
-        lambda state, sender, reply: handle(state, f"{sender} {next(number)}", reply),
+        lambda state, sender, *rest: handle(state, f"{sender} {next(number)}", *rest),
     )
 
 

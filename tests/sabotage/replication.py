@@ -230,9 +230,9 @@ def refusals_ignored(patch):
     """A server never goes back when a follower refuses: safe, and stuck."""
     handle = replication.on_append_reply
 
-    def sabotaged(state, sender, reply):
+    def sabotaged(state, sender, reply, server_id):
         if reply.match is not None:
-            handle(state, sender, reply)
+            handle(state, sender, reply, server_id)
 
     patch.setattr(replication, "on_append_reply", sabotaged)
 

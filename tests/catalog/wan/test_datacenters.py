@@ -194,7 +194,7 @@ async def test_others_that_cannot_be_reached_hold_up_nothing_here(agents, unused
 async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     """Joining another data centre by its LAN address gives an explanatory error."""
     one, two = pair
-    says = "belongs to data centre 'a', this one to 'b': servers of several meet by retry_join_wan"
+    says = "belongs to data centre 'a', this one to 'b': .* join by retry_join_wan"
     with pytest.raises(StartError, match=says):
         async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
             pass

@@ -61,6 +61,7 @@ def test_a_lease_counts_from_when_the_round_was_sent(make_group):
         group.now = group.nodes["a"].deadline
         sent_at = group.now
         group.step("a")
+    group.now = sent_at + 0.1
     group.deliver()
     group.now = sent_at + 0.2
     group.deliver()

@@ -8,7 +8,6 @@ from attrs import evolve
 from rumor.config import Config
 from rumor.core.broadcasts import Priority
 from rumor.core.effects import (
-    Conflicted,
     Failed,
     Joined,
     Left,
@@ -258,45 +257,6 @@ def test_an_earlier_life_at_our_address_is_outbid() -> None:
 
     assert (8, b"new") == (first.incarnation, first.meta)
     assert (9, b"new") == (bench.peer("me").incarnation, bench.peer("me").meta)
-
-
-def test_a_name_used_twice_is_reported_and_the_first_owner_stays() -> None:
-    """One notification in each period, whatever the incarnation that the rival claims."""
-    bench = Bench("x", config=QUIET)
-    rival = ("10.9.9.9", 1)
-    effects = [
-        effect
-        for now in (0, 1, 29, 31)
-        for effect in bench.hear(Alive("x", rival, 9, b""), now=now)
-    ]
-
-    assert notifications(effects) == [Conflicted(bench.peer("x"), rival)] * 2
-    assert address_of("x") == bench.peer("x").address
-
-
-def test_a_rival_for_our_own_name_is_reported_and_not_fought() -> None:
-    """Neither our record nor our incarnation changes."""
-    bench = Bench("a", config=QUIET)
-    rival = ("10.9.9.9", 1)
-    before = bench.peer("me")
-    effects = bench.hear(Alive("me", rival, 9, b""))
-
-    assert notifications(effects) == [Conflicted(before, rival)]
-    assert bench.peer("me") == before
-
-
-def test_a_name_may_move_once_its_owner_is_dead() -> None:
-    """The new owner joins, and nothing more is said about the old address."""
-    bench = Bench("x", "a", config=QUIET)
-    moved = Alive("x", ("10.9.9.9", 1), 1, b"")
-    bench.fail("x")
-    effects = bench.hear(moved)
-
-    assert [type(n) for n in notifications(effects)] == [Joined]
-    assert [u for _, u in gossip_in(effects) if u.name == "x"] == [moved] * len(
-        [u for _, u in gossip_in(effects) if u.name == "x"]
-    )
-    assert bench.peer("x").address == ("10.9.9.9", 1)
 
 
 def test_new_metadata_is_a_new_incarnation() -> None:

@@ -292,7 +292,7 @@ async def test_all_addresses_include_ipv4(agent, nursery):
         assert (await exchange((host, port), CLOSING)).startswith(b"HTTP/1.1 200")
 
 
-async def test_a_client_that_stops_reading_is_disconnected(address, monkeypatch):
+async def test_a_client_that_stops_reading_is_disconnected(address, monkeypatch, caplog):
     """Its response would otherwise stay in memory for ever."""
     monkeypatch.setattr(catalog.interfaces.http.server, "SEND_SECONDS_MAX", 0.5)
     async with client(address) as web:
@@ -300,7 +300,9 @@ async def test_a_client_that_stops_reading_is_disconnected(address, monkeypatch)
             await web.put(f"kv/{number}", content=bytes(500_000))
     async with await trio.open_tcp_stream(*address) as stream:
         await stream.send_all(b"GET /v1/kv/?recurse HTTP/1.1\r\nhost: x\r\n\r\n")
-        await trio.sleep(2.0)
+        with trio.fail_after(60), caplog.at_level("INFO"):
+            while "does not read its response" not in caplog.text:  # noqa: ASYNC110
+                await trio.sleep(0.05)
         received = 0
         with trio.fail_after(60), suppress(trio.BrokenResourceError):
             while part := await stream.receive_some():
