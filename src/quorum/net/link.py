@@ -26,7 +26,7 @@ class Receiver(Protocol):
         ...
 
     def received(self, events: Sequence[Received]) -> None:
-        """Accept a batch of received messages, in order. Never blocks."""
+        """Accept messages in order, each with the identity of its sender. Never blocks."""
         ...
 
     def part_received(self, peer: NodeId) -> None:

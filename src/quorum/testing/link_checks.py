@@ -24,7 +24,6 @@ from attrs import define, field
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import (
-    ANONYMOUS,
     AppendEntries,
     AppendReply,
     Entries,
@@ -49,6 +48,7 @@ LinkCheck: TypeAlias = Callable[[LinkFactory], Awaitable[None]]
 PATIENCE = 10.0
 """Seconds after which an expected event counts as missing."""
 
+IDENTITY = Identity("0123456789abcdef", "fedcba9876543210")
 MARK = SnapshotMark(7, 3, 20, Members(voters=("ann", "bob")))
 
 
@@ -64,10 +64,14 @@ class Mailbox:
     @property
     def identity(self) -> Identity:
         """See `Receiver.identity`."""
-        return ANONYMOUS
+        return IDENTITY
 
     def received(self, events: Sequence[Received]) -> None:
         """See `Receiver.received`."""
+        assert all(event.identity == IDENTITY for event in events), (
+            "each `Received` must have the `Receiver.identity` of its sender; "
+            "without it no cluster can be bootstrapped"
+        )
         self.messages.extend((event.sender, event.message) for event in events)
 
     def part_received(self, peer: NodeId) -> None:

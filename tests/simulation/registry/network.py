@@ -325,8 +325,12 @@ class Link:
 
     def send(self, sends: Sequence[Send]) -> None:
         """Send these; the network may lose them."""
+        server = self._machine.receiver
+        if server is None:
+            return
         for send in sends:
-            event, peer = Received(self._machine.name, send.message), self._find(send.to)
+            event = Received(self._machine.name, send.message, server.identity)
+            peer = self._find(send.to)
             self._network.datagram(self._machine.id, peer, partial(self._receive, peer, event))
 
     def _find(self, peer: str) -> str:
