@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Any, Final
 
+import trio
 from attrs import frozen
 
 from catalog.client.api import Catalog
@@ -143,7 +144,7 @@ async def restore(catalog: Catalog, data: bytes) -> int:
         Refused: the servers could not read it; nothing was restored.
 
     """
-    image = unpack(data).image
+    image = (await trio.to_thread.run_sync(unpack, data)).image
     name, checksum = secrets.token_hex(8), sha256(image).digest()
     count = max(1, -(-len(image) // SNAPSHOT_CHUNK_BYTES))
     for number in range(count):

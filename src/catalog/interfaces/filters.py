@@ -35,6 +35,8 @@ __all__ = ["ANY_KEY", "EXPRESSION_CHARS_MAX", "Fields", "Filter", "FilterError",
 EXPRESSION_CHARS_MAX: Final = 4096
 DEPTH_MAX: Final = 32
 """Levels of `not` and parentheses."""
+PATTERNS_MAX: Final = 32
+"""Regular expressions in one filter; they are compiled before the token is checked."""
 
 Fields: TypeAlias = Any
 """Describes a value: `str`, `int` or `bool`; a list with the description of its elements; or a dict
@@ -196,6 +198,7 @@ class Parser:
     fields: Fields
     at: int = 0
     depth: int = 0
+    patterns: int = 0
 
     def parse(self) -> Term:
         """Return the term of the whole expression."""
@@ -281,6 +284,9 @@ class Parser:
         self, selector: tuple[str, ...], operator: str, value: Token, *, negated: bool
     ) -> Match:
         fields = self._checked(selector, operator)
+        self.patterns += operator == "matches"
+        if self.patterns > PATTERNS_MAX:
+            raise FilterError(f"more than {PATTERNS_MAX} patterns at position {value.at}")
         operand: Any = value.text
         try:
             if operator == "matches":

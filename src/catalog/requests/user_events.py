@@ -57,7 +57,8 @@ class Event:
             ProtocolError: the payload is not a valid event.
 
         """
-        event_id, content, node, service, tag = loads(payload, tuple[str, bytes, str, str, str])
+        kind = tuple[str, bytes, str, str, str]
+        event_id, content, node, service, tag = loads(payload, kind, validate=True)
         try:
             UUID(event_id)
             FireEvent(name, content, node, service, tag)

@@ -19,6 +19,7 @@ from attrs import define
 
 from catalog.errors import ProtocolError
 from catalog.values.wire import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
+from quorumkit.strict_cbor import STRICT
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
@@ -114,7 +115,7 @@ def decode(body: bytes) -> Frame:
 
     """
     try:
-        array = cbor2.loads(body)
+        array = cbor2.loads(body, max_depth=1, **STRICT)
     except Exception as error:
         # The decoder raises many kinds of errors for invalid input.
         raise ProtocolError(f"a frame is not valid CBOR: {error!r:.200}") from error

@@ -52,6 +52,8 @@ WAITING_MAX = 16_384
 """Active requests on one connection that may wait for a change."""
 WAITING_TOTAL_MAX = 131_072
 """The same for all connections together: about 0.9 GB, at 7 kB each."""
+FRAMES_PER_STEP = 32
+"""Requests of one connection that are decoded before other tasks get a turn."""
 GREETING_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 300.0
 """A connection that is idle for this time is closed."""
@@ -249,7 +251,10 @@ class Calls:
             if not frames:
                 self._nursery.cancel_scope.cancel()
                 return
-            calls = list(filter(None, map(self._take, frames)))
+            calls = list(filter(None, map(self._take, frames[:FRAMES_PER_STEP])))
+            for at in range(FRAMES_PER_STEP, len(frames), FRAMES_PER_STEP):
+                await trio.lowlevel.checkpoint()
+                calls += filter(None, map(self._take, frames[at : at + FRAMES_PER_STEP]))
             for call in calls[1:]:
                 self._nursery.start_soon(self._answer, *call)
             if calls and await _watch_waiting(self._answer(*calls[0]), self._start_reader):

@@ -11,8 +11,8 @@ from functools import cache
 from typing import Any, Final
 
 PATTERN_CHARS_MAX: Final = 1024
-PROGRAM_BYTES_MAX: Final = 1024 * 1024
-"""Memory of one compiled pattern: some short ones would need much more."""
+PROGRAM_BYTES_MAX: Final = 128 * 1024
+"""Memory of one compiled pattern: it limits the time for compiling to a few milliseconds."""
 
 
 class Pattern:

@@ -34,11 +34,12 @@ from cattrs.strategies import configure_tagged_union
 from catalog.errors import ProtocolError
 from catalog.values import model
 from catalog.values.access import AccessCommand
-from catalog.values.commands import Command, Operation, Step
+from catalog.values.commands import BATCH_COMMANDS_MAX, Command, Operation, Step
 from catalog.values.limits import EMPTY
 from catalog.values.model import Check, Instance, Update, View
 from catalog.values.results import Value
 from catalog.values.unchecked import structure_hook
+from quorumkit.strict_cbor import STRICT
 
 T = TypeVar("T")
 
@@ -46,6 +47,8 @@ COMMAND_BYTES_MAX: Final = 1024 * 1024
 """The size limit of a log entry: the largest value (512 KiB) plus other commands in its batch."""
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Size of any other message between agents: a view of about 30,000 instances."""
+REQUEST_DEPTH_MAX: Final = 16
+"""Levels of arrays and maps in a request."""
 
 NULL: Final = cbor2.dumps(None)
 """The result of most requests to an agent, such as heartbeats."""
@@ -134,7 +137,11 @@ def loads(
         return None
     stream = io.BytesIO(data)
     try:
-        value = (_validating() if validate else _trusting()).structure(cbor2.load(stream), kind)
+        if validate:
+            plain = cbor2.load(stream, max_depth=REQUEST_DEPTH_MAX, **STRICT)
+            value = _validating().structure(plain, kind)
+        else:
+            value = _trusting().structure(cbor2.load(stream), kind)
     except Exception as error:
         # cbor2, cattrs and the validators raise many kinds of exceptions for invalid input. One
         # that escapes from here would stop a replica.
@@ -204,7 +211,9 @@ def _exactly(kind: type) -> Callable[[object, Any], Any]:
     return structure
 
 
-def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], Any]:
+def _tuple_hook(
+    kind: Any, converter: BaseConverter, *, validate: bool
+) -> Callable[[object, Any], Any]:
     """Return a hook for `tuple[X, ...]` and `tuple[X, Y]` that accepts arrays only."""
     arguments = get_args(kind)
     if arguments[-1:] != (...,):
@@ -216,10 +225,13 @@ def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], 
 
         return structure_fixed
     element = arguments[0]
+    limited = validate and element in (Operation, Step)
 
     def structure(value: object, _: Any) -> Any:
         if not isinstance(value, list):
             raise TypeError(f"expected an array, not {value!r:.100}")
+        if limited and len(value) > BATCH_COMMANDS_MAX:  # before the work of validating each
+            raise ValueError(f"{len(value)} commands; the limit is {BATCH_COMMANDS_MAX}")
         hook = converter.get_structure_hook(element)
         return tuple([hook(item, element) for item in value])
 
@@ -328,7 +340,9 @@ def _converter(*, validate: bool) -> Cbor2Converter:
         converter.register_structure_hook(plain, _exactly(plain))
     converter.register_structure_hook(EncodedCommand, _structure_command)
     converter.register_unstructure_hook(EncodedCommand, lambda value: value.data)
-    converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
+    converter.register_structure_hook_factory(
+        _is_tuple, lambda kind: _tuple_hook(kind, converter, validate=validate)
+    )
     converter.register_structure_hook_factory(_is_mapping, _mapping_hook)
     converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)
     for union in UNIONS:

@@ -25,12 +25,13 @@ other exception than :class:`~rumor.errors.ProtocolError`.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from hashlib import blake2b
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 import cbor2
 
+from quorumkit.strict_cbor import STRICT
 from rumor.core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
 from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
 from rumor.wire.compression import compress, decompress
@@ -179,23 +180,10 @@ def decode_meta(data: bytes) -> dict[str, str]:
     return meta
 
 
-def _refuse_tag(*_: object) -> NoReturn:
-    raise ProtocolError("CBOR tags are not used here")
+def _decode(data: bytes) -> Any:
+    return cbor2.loads(data, max_depth=DEPTH_MAX, **STRICT)
 
 
-# Tags can create regular expressions, dates, huge numbers or cycles; the protocol uses none.
-_TAGS = (*range(6), 25, *range(28, 31), *range(35, 38), 52, 54, 100)
-_MORE_TAGS = (256, 258, 260, 261, 1004, 43_000, 55_799)
-_NO_TAGS: Final[Any] = dict.fromkeys((*_TAGS, *_MORE_TAGS), _refuse_tag)
-
-_decode = partial(
-    cbor2.loads,
-    max_depth=DEPTH_MAX,
-    allow_indefinite=False,
-    allow_duplicate_keys=False,
-    strict_hashable_types=True,
-    semantic_decoders=_NO_TAGS,
-)
 _decode(b"\x00")  # Fails at import, not at the first datagram, if cbor2 lacks one of these options.
 
 

@@ -53,6 +53,7 @@ async def put(client, path, **body):
         ("GET", "acl/roles"),
         ("GET", "acl/policies"),
         ("GET", "snapshot"),
+        ("PUT", "snapshot"),
         ("PUT", "agent/token/default"),
     ],
 )

@@ -218,3 +218,9 @@ def test_connectives_agree_with_plain_evaluation(
     expression, meaning = term
 
     assert truth(meaning, thing) == parse_filter(expression)(thing)
+
+
+def test_the_number_of_patterns_is_limited():
+    """Each one is compiled before the caller's token is checked."""
+    with pytest.raises(FilterError, match="32 patterns"):
+        parse_filter(" or ".join(['Name matches "a"'] * 33))

@@ -8,7 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
+from catalog.requests import Get
 from catalog.rpc.frames import Call, Cancel, Failure, FrameReader, Hello, Result, decode, encode
+from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
+from catalog.values.wire import dumps, loads
 
 NUMBERS = st.integers(-(2**63), 2**63)
 FRAMES = st.one_of(
@@ -72,3 +75,19 @@ def test_a_frame_above_the_limit_is_refused_before_it_comes():
     """Its length is enough."""
     with pytest.raises(ProtocolError, match="the limit is 10"):
         FrameReader(frame_bytes_max=10).feed((11).to_bytes(4, "big"))
+
+
+def test_tags_are_refused_before_they_are_decoded():
+    """Some take long to decode. The tag used here is harmless: it only marks data as CBOR."""
+    mark = bytes.fromhex("d9d9f7")
+    with pytest.raises(ProtocolError, match="tag"):
+        decode(mark + cbor2.dumps([2, 1]))
+    with pytest.raises(ProtocolError, match="tag"):
+        loads(mark + dumps(Get("key")), Get, validate=True)
+
+
+def test_commands_are_counted_before_they_are_validated():
+    """Validating one may take milliseconds."""
+    data = cbor2.dumps({"commands": [None] * (BATCH_COMMANDS_MAX + 1)})
+    with pytest.raises(ProtocolError, match="129 commands"):
+        loads(data, Batch, validate=True)

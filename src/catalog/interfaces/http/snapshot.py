@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final
 
 from starlette.responses import Response, StreamingResponse
 
-from catalog.errors import ProtocolError
+from catalog.errors import AccessDisabled, ProtocolError, Unavailable
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty, read_headers
+from catalog.requests import Policies
 from catalog.snapshots import GZIP_BITS, index_of, restore, save
 
 __all__ = ["get", "put"]
@@ -43,6 +45,9 @@ async def _compressed(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator
 
 async def put(call: Call) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
+    # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
+    with suppress(AccessDisabled, Unavailable):
+        await call.ask(Policies())
     body = await read_bytes(
         call.request, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
     )
