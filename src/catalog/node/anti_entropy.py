@@ -10,13 +10,14 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import trio
+from attrs import evolve
 
 from catalog.errors import CatalogError, NotRegistered, PermissionDenied, ProtocolError, Refused
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
-from catalog.node.local import LocalState
+from catalog.node.local import LocalState, Registration
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import SAVE_SECONDS, Record
 from catalog.node.sync_interval import SyncInterval
@@ -102,7 +103,8 @@ class AntiEntropy:
         before = local.registrations.get(service.id)
         if before is not None and request.owner and request.owner < before.owner:
             return self._index  # another owner has taken over: see `Register.owner`
-        known, token = (None, "") if before is None else (before.service, before.token)
+        before = evolve(before or Registration())  # a copy, to undo a refused registration
+        known = before.service
         if known is None and not is_host_name(service.name):
             log.warning(
                 "DNS cannot find service %r: names there have letters, digits, '-' and '_' only",
@@ -111,8 +113,9 @@ class AntiEntropy:
         if known == service or service.enable_tag_override:
             self._stored = None  # the catalog's entry may have changed
         now = trio.current_time()
-        settings: dict[str, Any] = {"keep": request.keep, "owner": request.owner}
-        local.register(service, now=now, token=request.acl_token, **settings)
+        local.register(
+            service, now=now, token=request.acl_token, keep=request.keep, owner=request.owner
+        )
         try:
             return await self._publish(service.id)
         except (Refused, ProtocolError, PermissionDenied):
@@ -120,7 +123,9 @@ class AntiEntropy:
                 if known is None:
                     local.deregister(service.id)
                 else:
-                    local.register(known, now=now, token=token, **settings)
+                    local.register(
+                        known, now=now, token=before.token, keep=before.keep, owner=before.owner
+                    )
                 self._registrations_changed(service.id)
                 await self._save()
             raise

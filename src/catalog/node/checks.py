@@ -80,7 +80,10 @@ class CheckRunner:
             if isinstance(check, ScriptCheck) and not self._scripts:
                 await trio.lowlevel.checkpoint()
                 return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
-            return await PROBES[type(check)](check, self._clients)
+            try:
+                return await PROBES[type(check)](check, self._clients)
+            except Exception as error:  # noqa: BLE001 - no response of a service may stop the agent
+                return Status.CRITICAL, f"the probe failed: {error!r}"
         return Status.CRITICAL, f"no answer within {check.timeout:g} s"
 
     async def _follow(self, check_id: str, check: AliasCheck) -> None:

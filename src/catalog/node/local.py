@@ -83,6 +83,8 @@ class LocalState:
         self._deadlines = Deadlines(self._deadline_of)
         self._results: Mapping[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
+        self._maintained: dict[str, str] = {}
+        """The same for the reasons of maintenance, by service ID."""
 
     # Reading.
 
@@ -178,6 +180,8 @@ class LocalState:
         for check_id, check in checks.items():
             known.separate.pop(check_id, None)
             self._begin(service.id, check_id, check, now=now)
+        if service.id in self._maintained:
+            self.maintain(service.id, self._maintained.pop(service.id))
         self.changed[service.id] = None
 
     def deregister(self, service_id: str) -> None:
@@ -302,6 +306,7 @@ class LocalState:
     def kept(self) -> Kept:
         """Return the registrations that the agent restores after a restart."""
         kept = {key: one for key, one in sorted(self.registrations.items()) if one.keep}
+        maintenance = {key: one.maintenance for key, one in self.registrations.items()}
         return Kept(
             self.node.name,
             tuple(one.service for one in kept.values() if one.service),
@@ -310,7 +315,7 @@ class LocalState:
                 for key, one in kept.items()
                 for check_id in sorted(one.separate)
             ),
-            {key: one.maintenance.notes for key, one in kept.items() if one.maintenance},
+            self._maintained | {key: state.notes for key, state in maintenance.items() if state},
             {key: one.owner for key, one in kept.items() if one.owner},
             tuple(sorted(self.registrations.keys() - kept.keys())),
             {key: one.token for key, one in kept.items() if one.token},
@@ -321,7 +326,7 @@ class LocalState:
 
         Call `forget_results` later: the results are also for services that others register again.
         """
-        self._results = results
+        self._results, self._maintained = results, dict(kept.maintenance)
         for service in kept.services:
             with _logged_errors(service.id):
                 owner, token = (one.get(service.id, "") for one in (kept.owners, kept.tokens))
@@ -329,13 +334,12 @@ class LocalState:
         for one in kept.checks:
             with _logged_errors(one.check.id):
                 self.register_check(one.check, one.service_id, now=now)
-        for key, reason in kept.maintenance.items():
-            with _logged_errors(key):
-                self.maintain(key, reason)
+        if NODE in self._maintained:
+            self.maintain(NODE, self._maintained.pop(NODE))
 
     def forget_results(self) -> None:
         """Let new checks begin without the results from before the restart."""
-        self._results = {}
+        self._results, self._maintained = {}, {}
 
     def results(self, *, now: float) -> dict[str, CheckResult]:
         """Return the last result of each check, with the seconds for which it is still valid."""

@@ -63,7 +63,6 @@ class Clients:
         if (verify, http2) not in self._clients:
             client = self._clients[verify, http2] = httpx.AsyncClient(
                 trust_env=False,  # the environment's proxies are not for local services
-                follow_redirects=True,
                 max_redirects=REDIRECTS_MAX,
                 timeout=None,  # noqa: S113 - the caller limits the time
                 limits=httpx.Limits(max_connections=None, max_keepalive_connections=0),
@@ -97,11 +96,16 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
         return Status.CRITICAL, "HTTP checks need httpx: pip install 'quorumkit[checks]'"
     try:
         async with client.stream(
-            check.method, check.url, headers=dict(check.headers), content=check.body or None
+            check.method,
+            check.url,
+            headers=dict(check.headers),
+            content=check.body or None,
+            follow_redirects=check.follow_redirects,
+            extensions={"sni_hostname": check.tls_server_name or None},
         ) as response:
             body = await _beginning(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {error or type(error).__name__}"
+        return Status.CRITICAL, f"{what}: {str(error) or type(error).__name__}"
     code = response.status_code
     text = body.decode(errors="replace")
     output = f"{what}: {code} {response.reason_phrase}: {text}"
@@ -140,10 +144,11 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
             f"{'https' if check.tls else 'http'}://{address}/grpc.health.v1.Health/Check",
             headers={"content-type": "application/grpc", "te": "trailers"},
             content=b"\0" + len(message).to_bytes(4, "big") + message,
+            extensions={"sni_hostname": check.tls_server_name or None},
         ) as response:
             body = await _beginning(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {error or type(error).__name__}"
+        return Status.CRITICAL, f"{what}: {str(error) or type(error).__name__}"
     # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
     if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
         state = body[6]
@@ -163,7 +168,7 @@ async def connect(address: str) -> Result:
     return Status.PASSING, f"connect to {address}: success"
 
 
-async def datagram(address: str) -> Result:
+async def datagram(address: str, seconds: float) -> Result:
     """Send an empty datagram: critical if the host answers that the port is closed."""
     try:
         host, port = parse_address(address)
@@ -172,7 +177,7 @@ async def datagram(address: str) -> Result:
         with trio.socket.socket(family, kind, protocol) as socket:
             await socket.connect(where)
             await socket.send(b"")
-            with trio.move_on_after(SILENCE_SECONDS):
+            with trio.move_on_after(min(SILENCE_SECONDS, seconds)):
                 await socket.recv(1)
     except (ConfigError, OSError, UnicodeError) as error:
         return Status.CRITICAL, f"datagram to {address}: {error}"
@@ -231,7 +236,7 @@ def _read_rest(descriptor: int, output: bytearray) -> None:
 PROBES: Final[Mapping[type[Probe], Callable[[Any, Clients], Awaitable[Result]]]] = {
     HttpCheck: get,
     TcpCheck: lambda check, _: connect(check.address),
-    UdpCheck: lambda check, _: datagram(check.address),
+    UdpCheck: lambda check, _: datagram(check.address, check.timeout / 2),
     GrpcCheck: grpc,
     ScriptCheck: lambda check, _: script(check.args),
 }

@@ -139,10 +139,14 @@ class HttpCheck(Probe):
         factory=dict, kw_only=True, converter=sealed, validator=check_meta, hash=False
     )
     """The request's headers."""
-    body: str = field(default="", kw_only=True, converter=clip, validator=check_text)
+    body: str = field(default="", kw_only=True, validator=check_text)
     """The request's body."""
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True to accept any certificate."""
+    tls_server_name: str = field(default="", kw_only=True, validator=check_optional_name)
+    """The name that the certificate must have; empty: the host that is asked."""
+    follow_redirects: bool = field(default=True, kw_only=True, validator=instance_of(bool))
+    """False makes a redirect critical, for example one to a login page."""
 
 
 @frozen
@@ -177,6 +181,8 @@ class GrpcCheck(Probe):
     """True to connect with TLS."""
     tls_skip_verify: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """True to accept any certificate."""
+    tls_server_name: str = field(default="", kw_only=True, validator=check_optional_name)
+    """The name that the certificate must have; empty: the host that is asked."""
 
 
 def _check_arguments(_self: object, _attribute: Attribute[Any], value: tuple[object, ...]) -> None:

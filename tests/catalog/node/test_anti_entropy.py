@@ -471,7 +471,7 @@ async def test_a_refused_registration_leaves_no_trace(
             for n in range(32)
         ],
     )
-    await anti_entropy.register(Register(Service("web")))
+    await anti_entropy.register(Register(Service("web"), owner="1"))
     for name in ("web", "db"):
         with pytest.raises(ProtocolError, match="bytes"):
             await anti_entropy.register(Register(evolve(large, id=name)))
@@ -483,6 +483,8 @@ async def test_a_refused_registration_leaves_no_trace(
         *await anti_entropy.services(LocalServices())
     ]
     assert {"web", "other"} == catalog.statuses().keys()
+    await anti_entropy.deregister(Deregister("web", owner="1"))
+    assert {"other"} == catalog.statuses().keys()
 
 
 async def test_the_first_owner_does_not_deregister_the_second(

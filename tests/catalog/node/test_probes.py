@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import ssl
 import sys
+from contextlib import suppress
 from random import Random
 
 import pytest
 import trio
+import trustme
 
 from catalog import Node, Status
 from catalog.errors import NoLeader
 from catalog.node.anti_entropy import AntiEntropy
 from catalog.node.checks import CheckRunner, alias_result
+from catalog.node.probes import PROBES
 from catalog.values.checks import AliasCheck, GrpcCheck, HttpCheck, ScriptCheck, UdpCheck
 from catalog.values.model import CheckState, Instance, NodeView, Service
 
@@ -195,3 +199,42 @@ def test_an_alias_says_what_it_stands_for():
     assert Status.PASSING is alias_result(AliasCheck(node="n"), view, "m")[0]
     assert Status.CRITICAL is alias_result(AliasCheck("db"), view, "m")[0]
     assert Status.CRITICAL is alias_result(AliasCheck("web"), None, "m")[0]
+
+
+async def test_a_check_may_name_its_server_and_refuse_redirects(checker, nursery):
+    """Services are checked by address, but their certificates have names."""
+    context, names = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), []
+    trustme.CA().issue_cert("web.example").configure_cert(context)
+    context.sni_callback = lambda _socket, name, _context: names.append(name)
+
+    async def serve(stream):
+        with suppress(trio.BrokenResourceError):
+            await stream.receive_some()
+            await stream.send_all(b"HTTP/1.1 302 Go\r\nLocation: /\r\nContent-Length: 0\r\n\r\n")
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, serve, [trio.SSLListener(listener, context)])
+    url = f"https://127.0.0.1:{listener.socket.getsockname()[1]}/"
+    check = HttpCheck(
+        url, tls_skip_verify=True, tls_server_name="web.example", follow_redirects=False
+    )
+
+    assert (Status.CRITICAL, f"GET {url}: 302 Go: ") == await checker.probe(check)
+    assert ["web.example"] == names
+
+
+async def test_a_silent_udp_service_passes_with_a_short_timeout(checker, autojump_clock):
+    """Silence is not an error."""
+    with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as silent:
+        await silent.bind(("127.0.0.1", 0))
+        check = UdpCheck(f"127.0.0.1:{silent.getsockname()[1]}", timeout=0.5)
+        assert Status.PASSING is (await checker.probe(check))[0]
+
+
+async def test_an_unexpected_error_of_a_probe_does_not_stop_the_agent(checker, monkeypatch):
+    """The check is on the agent's disk, so it would stop the agent after each restart."""
+    monkeypatch.setitem(PROBES, UdpCheck, lambda *_: 1 / 0)
+    status, output = await checker.probe(UdpCheck("127.0.0.1:1"))
+
+    assert Status.CRITICAL is status
+    assert "ZeroDivisionError" in output

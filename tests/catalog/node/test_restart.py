@@ -65,3 +65,15 @@ async def test_a_program_registers_its_service_again(agents, eventually):
             while not again.statistics().services:
                 assert await registered()
         await eventually(deregistered)
+
+
+async def test_maintenance_of_a_configured_service_survives_a_restart(agents):
+    """The agent's own process registers the service again, but knows nothing of its maintenance."""
+    agent = await agents.start_server("s", bootstrap_expect=1)
+    await agent.register(Service("web"))
+    await agent.maintain("web")
+    await agents.crash("s")
+    agent = await agents.start_server("s", bootstrap_expect=1)
+    await agent.register(Service("web"))
+
+    assert not (await agent.lookup("web")).instances
