@@ -7,9 +7,8 @@ terminating are left out.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
 from hashlib import blake2b
-from ipaddress import IPv4Address, IPv6Address
 from math import inf
 from random import Random
 from typing import Final, TypeVar
@@ -57,6 +56,8 @@ PREPARED_MAX: Final = 256
 """Services whose records are kept for the next query."""
 SPELLINGS_SECONDS: Final = 1.0
 """Time for which `Spellings` uses a list of names, so that unknown names cause little work."""
+REVERSE_ENTRIES_PER_SECOND: Final = 500
+"""`ReverseIndex` is reused for one second for each this many nodes and instances."""
 
 
 @frozen
@@ -78,6 +79,17 @@ class Prepared:
     """Whether any instance is fit for use."""
     records: tuple[tuple[int, Record], ...]
     """Each with a number that looks random and never changes."""
+
+    def selection(self, client: str) -> Found:
+        """Return the records in an order that only depends on the client.
+
+        A datagram holds the first few records of a large service. Clients such as HAProxy ask again
+        and again, and take a server that is missing in one response for a server that has failed.
+        So each client gets the same selection every time, and different clients different ones.
+        """
+        own = _number(client.encode())
+        ordered = sorted(self.records, key=lambda one: one[0] ^ own)
+        return Found([record for _, record in ordered], any_order=True)
 
 
 class Spellings:
@@ -104,6 +116,35 @@ class Spellings:
         return None if known in (None, name, name.lower()) else await ask(known)
 
 
+class ReverseIndex:
+    """The names of each address. Making it takes a read of the whole catalog, so it is reused."""
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+        self._names: dict[str, set[tuple[str, str]]] = {}
+        self._expires = -inf
+        self._reading = trio.Lock()
+
+    async def find(self, address: str) -> list[tuple[str, str]]:
+        """Return the nodes with an address, or else the services; see `Zone.pointers`."""
+        async with self._reading:
+            if trio.current_time() >= self._expires:
+                await self._read()
+        return sorted(self._names.get(address, ()))
+
+    async def _read(self) -> None:
+        views = (await self._catalog.ask(Nodes(consistency=Consistency.STALE))).value
+        nodes: dict[str, set[tuple[str, str]]] = {}
+        services: dict[str, set[tuple[str, str]]] = {}
+        for view in views:
+            nodes.setdefault(view.node.address, set()).add((view.node.name, "node"))
+            for one in view.instances:
+                services.setdefault(one.service.address, set()).add((one.service.name, "service"))
+        self._names = services | nodes
+        size = sum(1 + len(view.instances) for view in views)
+        self._expires = trio.current_time() + size // REVERSE_ENTRIES_PER_SECOND
+
+
 class Resolver:
     """Finds the records of names in one data centre."""
 
@@ -115,9 +156,10 @@ class Resolver:
         self._settings = settings
         self._random = random
         self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
-        self._prepared: dict[tuple[str, str | None, RdataType], Prepared] = {}
+        self._prepared: dict[Hashable, Prepared] = {}
         self._services = Spellings(self._service_names)
         self._nodes = Spellings(self._node_names)
+        self._reverse = ReverseIndex(catalog)
         self._others: dict[str, Resolver] = {}
         """The resolvers of other data centres, by name."""
 
@@ -174,7 +216,7 @@ class Resolver:
             case QueryName(name):
                 return await self._query(name, kind, client)
             case ReverseName(address):
-                names = await self._names(address)
+                names = await self._reverse.find(str(address))
                 return Found(zone.pointers(names)) if names else None
             case UnknownName() | ForeignName():
                 return None
@@ -201,42 +243,38 @@ class Resolver:
     async def _service(
         self, name: str, tag: str | None, kind: RdataType, client: str
     ) -> Found | None:
-        """Return the records of a service, in an order that only depends on the client.
-
-        A datagram holds the first few records of a large service. Clients such as HAProxy ask again
-        and again, and take a server that is missing in one response for a server that has failed.
-        So each client gets the same selection every time, and different clients different ones.
-        """
         instances = await self._services.find(name, self._instances)
         if instances is None:
             return None
-        key = (instances[0].service.name, tag, kind)
-        prepared = self._prepared.get(key)
-        if prepared is None or prepared.instances is not instances:
-            prepared = self._prepare(instances, tag, kind)
-            self._prepared.pop(key, None)
-            if len(self._prepared) >= PREPARED_MAX:
-                del self._prepared[next(iter(self._prepared))]
-            self._prepared[key] = prepared
-        if not prepared.fit:
-            return None
-        own = _number(client.encode())
-        selection = sorted(prepared.records, key=lambda one: one[0] ^ own)
-        return Found([record for _, record in selection], any_order=True)
+        prepared = self._prepare(
+            ServiceName(instances[0].service.name, tag and tag.lower()),
+            instances,
+            (self._zone, kind, self._settings.service_ttl),
+            lambda one: self._is_fit(one) and (tag is None or _has_tag(one, tag)),
+        )
+        return prepared.selection(client) if prepared.fit else None
 
     def _prepare(
-        self, instances: tuple[Instance, ...], tag: str | None, kind: RdataType
+        self,
+        asked: ServiceName | QueryName,
+        instances: tuple[Instance, ...],
+        form: tuple[Zone, RdataType, int],
+        fit: Callable[[Instance], bool] | None = None,
     ) -> Prepared:
-        ends = [
-            _of_instance(one)
-            for one in instances
-            if self._is_fit(one) and (tag is None or _has_tag(one, tag))
-        ]
-        records = self._zone.service(kind, ends, ttl=self._settings.service_ttl)
-        # Without priority and weight: an instance that starts to warn keeps its place.
-        start = 4 if kind is RdataType.SRV else 0
-        numbered = tuple((_number(one.data[start:]), one) for one in records)
-        return Prepared(instances, bool(ends), numbered)
+        """Return the records of instances with a zone, type and TTL; reuse them until a change."""
+        zone, kind, ttl = form
+        prepared = self._prepared.pop((asked, form), None)
+        if prepared is None or prepared.instances != instances:
+            ends = [_of_instance(one) for one in filter(fit, instances)]
+            # Without priority and weight: an instance that starts to warn keeps its place.
+            start = 4 if kind is RdataType.SRV else 0
+            records = zone.service(kind, ends, ttl=ttl)
+            numbered = tuple((_number(one.data[start:]), one) for one in records)
+            prepared = Prepared(instances, bool(ends), numbered)
+        if len(self._prepared) >= PREPARED_MAX:
+            del self._prepared[next(iter(self._prepared))]
+        self._prepared[asked, form] = prepared
+        return prepared
 
     async def _query(self, name: str, kind: RdataType, client: str) -> Found | None:
         for spelling in dict.fromkeys((name, name.lower())):
@@ -246,30 +284,23 @@ class Resolver:
                 break
         else:
             return None
-        ends = [_of_instance(one) for one in result.instances]
+        instances = result.instances
+        if not instances:
+            return None
+        if not result.near:  # the server has shuffled them
+            instances = tuple(sorted(instances, key=lambda one: (one.node.name, one.service.id)))
         own_ttl = result.query.dns_ttl
         ttl = self._settings.service_ttl if own_ttl is None else int(own_ttl)
         zone = evolve(self._zone, datacenter=result.datacenter or self._zone.datacenter)
-        found = Found(zone.service(kind, ends, ttl=ttl), any_order=not result.near)
-        return found if ends else None
+        prepared = self._prepare(QueryName(spelling), instances, (zone, kind, ttl))
+        if result.near:
+            return Found([record for _, record in prepared.records])
+        return prepared.selection(client)
 
     def _is_fit(self, instance: Instance) -> bool:
         if self._settings.only_passing:
             return instance.healthy
         return instance.status is not Status.CRITICAL and not instance.service.terminating
-
-    async def _names(self, address: IPv4Address | IPv6Address) -> list[tuple[str, str]]:
-        """Return the node with an address, or the services that have it as their own."""
-        views = (await self._catalog.ask(Nodes(consistency=Consistency.STALE))).value
-        text = str(address)
-        nodes = [(view.node.name, "node") for view in views if view.node.address == text]
-        services = {
-            one.service.name: "service"
-            for view in views
-            for one in view.instances
-            if one.service.address == text
-        }
-        return nodes or list(services.items())
 
 
 def _number(data: bytes) -> int:

@@ -146,7 +146,7 @@ class DnsServer:
         try:
             found = await self._find(zone, asked, datacenter, kind, client)
         except (CatalogError, trio.TooSlowError) as error:
-            log.info("dns: no response for %s: %s", name, error or "the servers are too slow")
+            log.info("dns: no response for %s: %s", name, str(error) or "the servers are too slow")
             return response(query, code=Rcode.SERVFAIL, recursion=recursion), False
         except (ValueError, TypeError):
             found = None  # the registry cannot have such a name

@@ -133,7 +133,7 @@ class Zone:
         packed = _packed(text)
         if packed is None:
             host = _host(text)
-            if host is not None and kind in ALIASED:
+            if host is not None and host != owner and kind in ALIASED:
                 yield Record(owner, RdataType.CNAME, ttl, host)
             return
         address_kind = RdataType.A if len(packed) == 4 else RdataType.AAAA

@@ -318,3 +318,34 @@ async def test_without_servers_the_error_comes_at_once(agents, nursery, eventual
 async def has_failed(agent, name: str) -> bool:
     """Return whether an agent knows that another one has failed."""
     return any(one.name == name and not one.health.alive for one in await agent.members())
+
+
+async def test_a_prepared_query_has_a_constant_selection_too(agent, serve):
+    """The server shuffles its result each time."""
+    address = await serve()
+    for number in range(1, 21):
+        await agent.register(instance(number))
+    await agent.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "all"))))
+
+    first, *others = [texts(await ask(address, "_all._tcp.query.consul", "SRV")) for _ in range(4)]
+    assert 0 < len(first) < 20
+    assert [first] * 3 == others
+
+
+async def test_a_host_name_as_srv_target_is_not_its_own_alias(agent, serve):
+    """A resolver would find a loop."""
+    await agent.register(Service("db", address="db.example.com", port=1))
+    reply = await ask(await serve(), "db.service.consul", "SRV")
+
+    assert (["1 1 1 db.example.com."], []) == (texts(reply), reply.additional)
+
+
+async def test_reverse_queries_share_one_read_of_a_large_catalog(agent, serve, monkeypatch):
+    """Their results may be older for that."""
+    monkeypatch.setattr("catalog.interfaces.dns.resolve.REVERSE_ENTRIES_PER_SECOND", 0.001)
+    address, name = await serve(), "1.0.0.10.in-addr.arpa"
+    await agent.register(instance(1))
+    await ask(address, name, "PTR")
+    await agent.deregister("web1")
+
+    assert ["web.service.dc1.consul."] == texts(await ask(address, name, "PTR"))
