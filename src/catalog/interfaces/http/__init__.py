@@ -18,6 +18,7 @@ JSON:
     to_json      the registry's values as Consul's JSON objects: one function for each type
     from_json    services, nodes and checks from such objects
     bodies       the bodies of requests, with keys in any case and limited sizes
+    field_names  the fields that each object in a request may have
     body_stream  the rest of a body that no handler reads
     durations    Go's notation of durations
     acl_json     tokens, policies and roles as JSON, and back

@@ -104,13 +104,24 @@ async def _service(
 async def register_service(call: Call) -> Response:
     """Register a service with its checks."""
     new = service_of(await read_fields(call.request))
+    replace = call.flag("replace-existing-checks")
+    if not replace:
+        new = _with_checks_of(await call.ask(LocalService(new.id)), new)
     await call.ask(Register(new))
-    if call.flag("replace-existing-checks"):
+    if replace:
         for one in await call.ask(LocalChecks()):
             ours = one.service is not None and one.service.id == new.id
             if ours and one.definition is not None and one.state.id not in new.named_checks():
                 await call.ask(DeregisterLocalCheck(one.state.id))
     return empty()
+
+
+def _with_checks_of(old: Service | None, new: Service) -> Service:
+    """Return a service that keeps its other checks: clients omit them when they change tags."""
+    if old is None or old.named_checks().keys() <= new.named_checks().keys():
+        return new
+    checks = {**old.named_checks(), **new.named_checks()}
+    return evolve(new, checks=[evolve(one, id=check_id) for check_id, one in checks.items()])
 
 
 async def deregister_service(call: Call) -> Response:

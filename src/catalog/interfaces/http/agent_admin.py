@@ -155,7 +155,7 @@ def _statistics(info: AgentInfo, leader: str) -> dict[str, Any]:
 async def join(call: Call) -> Response:
     """Join an agent's cluster; `?wan`: the WAN pool of a server of another data centre."""
     address, wan = call.part("address", missing="Missing address"), call.flag("wan")
-    if not address.rpartition(":")[2].isdigit() or address.count(":") != 1:
+    if address.count(":") != 1 and "]:" not in address:  # it has no port
         address = format_address((address.strip("[]"), PORT_WAN if wan else PORT))
     await call.ask(JoinWan((address,)) if wan else JoinOthers((address,)))
     return empty()

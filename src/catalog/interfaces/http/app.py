@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from starlette.applications import Starlette
+from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
@@ -170,11 +171,20 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
 }
 
 
+class WholePath(PathConvertor):
+    """The rest of a path. Starlette's `path` drops a line break at its end: that is another key."""
+
+    regex = "(?s:.*)"
+
+
+register_url_convertor("whole_path", WholePath())
+
+
 def build_app(site: Site) -> Starlette:
     """Return Consul's HTTP API in front of an agent."""
     routes = [
         Route(
-            f"/v1/{path}",
+            f"/v1/{path}".replace(":path}", ":whole_path}"),
             Endpoint(site, handlers, local=path.startswith("agent/")),
             methods=METHODS,
         )

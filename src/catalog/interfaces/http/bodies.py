@@ -25,10 +25,11 @@ BODY_BYTES_MAX: Final = 2 * 1024 * 1024
 """Size of a JSON body: that of a transaction holds its values as base64."""
 BODY_SECONDS_MAX: Final = 30.0
 """A body must arrive within this time, or a slow sender would occupy a connection for ever."""
-NUMBER_MAX: Final = 2**64
+NUMBER_MAX: Final = 2**64 - 1
 """Numbers above this are refused: JSON can express numbers that no float can hold."""
 DEPTH_MAX: Final = 32
 """Levels of objects and lists; the definition of a service needs six."""
+DEFAULT_ONLY: Final = {"namespace", "partition", "peername"}
 
 
 @frozen
@@ -60,6 +61,18 @@ class Fields:
 
     def __contains__(self, name: str) -> bool:
         return self._values.get(_plain(name)) is not None
+
+    def only(self, names: frozenset[str]) -> None:
+        """Refuse other fields than these (see `field_names`), and features of Consul Enterprise.
+
+        Empty fields are accepted, because clients send all fields that they know.
+        """
+        for key, value in self._original.items():
+            name = _plain(key)
+            if value and (name not in names or (name in DEFAULT_ONLY and value != "default")):
+                raise HttpError(
+                    400, f"{self.path(key[:100])} is not supported here; nothing was changed"
+                )
 
     def is_set(self, name: str) -> bool:
         """Return whether a field has a value that is not empty, zero or false."""

@@ -8,11 +8,13 @@ from typing import Any
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import filter_of, near_of, read, respond_list, write
+from catalog.interfaces.http.responses import in_steps
 from catalog.interfaces.http.to_json import (
     CATALOG_SERVICE_FIELDS,
     NODE_FIELDS,
@@ -53,6 +55,7 @@ async def register(call: Call) -> Response:
     """Register a node, a service and checks without an agent: everything or nothing."""
     fields = await read_fields(call.request)
     call = _addressed(call, fields)
+    fields.only(field_names.REGISTRATION)
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
         raise HttpError(400, "Must provide node and address: nothing was registered")
@@ -80,6 +83,7 @@ async def deregister(call: Call) -> Response:
     """Remove a check, a service or a whole node; it is no error if it does not exist."""
     fields = await read_fields(call.request)
     call = _addressed(call, fields)
+    fields.only(field_names.DEREGISTRATION)
     name = fields.text("Node")
     if not name:
         raise HttpError(400, "Must provide node: nothing was removed")
@@ -122,8 +126,13 @@ async def services(call: Call) -> Response:
         return call.json({name: list(tags) for name, tags in found.items()}, headers=headers)
     views, headers = await read(call, Nodes(node_meta=call.options.node_meta))
     tags: dict[str, set[str]] = {}
-    for one in filter(passes, (catalog_service(one) for view in views for one in view.instances)):
-        tags.setdefault(one["ServiceName"], set()).update(one["ServiceTags"])
+
+    def collect(found: list[Any]) -> None:
+        for one in found:
+            tags.setdefault(one["ServiceName"], set()).update(one["ServiceTags"])
+
+    objects = (catalog_service(one) for view in views for one in view.instances)
+    await in_steps(objects, passes, collect)
     return call.json({name: sorted(tags[name]) for name in sorted(tags)}, headers=headers)
 
 

@@ -14,6 +14,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
+from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.errors import HttpError
@@ -35,7 +36,6 @@ __all__ = [
     "check_state_of",
     "is_check",
     "node_of",
-    "refuse",
     "service_of",
     "status_of",
 ]
@@ -46,23 +46,7 @@ TIMEOUT_SECONDS: Final = 10.0
 SCRIPT_TIMEOUT_SECONDS: Final = 30.0
 
 PROBES: Final = ("HTTP", "TCP", "UDP", "GRPC", "Args", "ScriptArgs")
-UNSUPPORTED_PROBES: Final = ("DockerContainerID", "H2PING", "OSService")
-UNSUPPORTED_CHECK_SETTINGS: Final = ("TCPUseTLS", "TLSServerName")
-UNSET: Final[tuple[object, ...]] = ("", 0, False, [], {})
-"""Values that clients send for fields that they do not set."""
-ENTERPRISE: Final = ("Namespace", "Partition")
-"""Fields of Consul Enterprise."""
-DEFAULT: Final = ("", "default")
 SERVICE_EXTENSIONS: Final = ("Ports", "SocketPath", "Proxy", "Connect", "Locality", "AI")
-
-
-def refuse(fields: Fields, names: Iterable[str], *, accepted: Iterable[object] = UNSET) -> None:
-    """Raise an error that names the first of these fields with a value that is not accepted."""
-    for name in names:
-        if name in fields and fields.any(name) not in accepted:
-            raise HttpError(
-                400, f"{fields.path(name)} is not supported here; nothing was registered"
-            )
 
 
 def _extensions(fields: Fields, names: Iterable[str]) -> dict[str, str]:
@@ -86,7 +70,6 @@ def node_of(fields: Fields, name: str, *, datacenter: str, meta: str = "Meta") -
         meta: the name of the field with the metadata.
 
     """
-    refuse(fields, ENTERPRISE, accepted=DEFAULT)
     return Node(
         name,
         fields.text("Address"),
@@ -112,9 +95,9 @@ def service_of(fields: Fields) -> Service:
     name = fields.text("Name") or fields.text("Service")
     if not name:
         raise HttpError(400, "Missing service name: nothing was registered")
-    refuse(fields, ("PeerName",))
-    refuse(fields, ENTERPRISE, accepted=DEFAULT)
-    refuse(fields.object("Connect"), ("SidecarService",), accepted=())  # empty: with defaults
+    fields.only(field_names.SERVICE)
+    if "SidecarService" in fields.object("Connect"):  # an empty one asks for the defaults
+        raise HttpError(400, "Connect.SidecarService is not supported here; nothing was changed")
     return Service(
         name,
         fields.text("ID") or name,
@@ -154,12 +137,13 @@ def _port(fields: Fields) -> int:
 
 def _checks(fields: Fields) -> tuple[Fields, ...]:
     single = fields.object("Check")
+    single.only(field_names.CHECK)
     return ((single,) if is_check(single) else ()) + fields.objects("Checks")
 
 
 def is_check(fields: Fields) -> bool:
     """Return whether an object defines a check; clients send empty ones for none."""
-    kinds = ("TTL", *PROBES, *UNSUPPORTED_PROBES, "AliasNode", "AliasService")
+    kinds = ("TTL", *PROBES, "AliasNode", "AliasService")
     return any(fields.is_set(kind) for kind in kinds)
 
 
@@ -184,8 +168,7 @@ def check_of(fields: Fields) -> Check:
         ValueError: the value of a field is not valid; so is `HttpError`.
 
     """
-    refuse(fields, (*UNSUPPORTED_PROBES, *UNSUPPORTED_CHECK_SETTINGS))
-    refuse(fields, ENTERPRISE, accepted=DEFAULT)
+    fields.only(field_names.CHECK)
     common = _common(fields)
     ttl = fields.duration("TTL")
     probes = [kind for kind in PROBES if fields.is_set(kind)]
@@ -228,7 +211,10 @@ def _schedule(fields: Fields, kind: str) -> dict[str, Any]:
 
 
 def _probe(fields: Fields, kind: str, settings: dict[str, Any]) -> Check:
-    skip = fields.flag("TLSSkipVerify")
+    tls: dict[str, Any] = {
+        "tls_skip_verify": fields.flag("TLSSkipVerify"),
+        "tls_server_name": fields.text("TLSServerName"),
+    }
     match kind:
         case "HTTP":
             return HttpCheck(
@@ -236,7 +222,8 @@ def _probe(fields: Fields, kind: str, settings: dict[str, Any]) -> Check:
                 method=fields.text("Method") or "GET",
                 headers={key: ", ".join(values) for key, values in fields.text_lists("Header")},
                 body=fields.text("Body"),
-                tls_skip_verify=skip,
+                follow_redirects=not fields.flag("DisableRedirects"),
+                **tls,
                 **settings,
             )
         case "TCP":
@@ -244,8 +231,7 @@ def _probe(fields: Fields, kind: str, settings: dict[str, Any]) -> Check:
         case "UDP":
             return UdpCheck(fields.text(kind), **settings)
         case "GRPC":
-            tls = fields.flag("GRPCUseTLS")
-            return GrpcCheck(fields.text(kind), tls=tls, tls_skip_verify=skip, **settings)
+            return GrpcCheck(fields.text(kind), tls=fields.flag("GRPCUseTLS"), **tls, **settings)
         case _:
             return ScriptCheck(fields.texts(kind), **settings)
 
@@ -268,8 +254,7 @@ DEFINITION_DURATIONS: Final = ("Interval", "Timeout", "DeregisterCriticalService
 
 def check_state_of(fields: Fields, node: str) -> CheckState:
     """Return a check of the catalog, on `node`, with its latest result."""
-    refuse(fields, ("PeerName",))
-    refuse(fields, ENTERPRISE, accepted=DEFAULT)
+    fields.only(field_names.CHECK_STATE)
     if fields.text("Node") not in ("", node):
         raise HttpError(400, f"check node {fields.text('Node')!r} does not match node {node!r}")
     definition = fields.object("Definition")

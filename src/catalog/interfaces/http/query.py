@@ -7,10 +7,10 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.from_json import refuse
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
@@ -62,6 +62,7 @@ async def one(call: Call) -> Response:
 
 async def execute(call: Call) -> Response:
     """Return the instances that a query finds, here or in another data centre."""
+    limit = call.number("limit") if call.text("limit") else None
     client = call.request.client
     request = ExecuteQuery(
         call.part("query", missing=MISSING),
@@ -71,7 +72,6 @@ async def execute(call: Call) -> Response:
     result, headers = await read(call, request)
     if result is None:
         raise HttpError(404, "Query not found")
-    limit = call.number("limit") if call.text("limit") else None
     service = result.query.service
     ttl = prepared_query(result.query)["DNS"]
     body: dict[str, Any] = {
@@ -96,6 +96,7 @@ async def explain(call: Call) -> Response:
 
 
 def _query(query_id: str, fields: Fields) -> PreparedQuery:
+    fields.only(field_names.QUERY)
     template = fields.object("Template")
     return PreparedQuery(
         query_id,
@@ -113,7 +114,7 @@ def _query(query_id: str, fields: Fields) -> PreparedQuery:
 
 
 def _service(fields: Fields) -> QueryService:
-    refuse(fields, ("Connect", "SamenessGroup", "Peer"))
+    fields.only(field_names.QUERY_SERVICE)
     return QueryService(
         fields.text("Service"),
         failover=_failover(fields.object("Failover")),
@@ -128,10 +129,11 @@ def _service(fields: Fields) -> QueryService:
 
 def _failover(fields: Fields) -> Failover:
     """Return the failover; `Targets` are another way to write a list of data centres."""
+    fields.only(field_names.FAILOVER)
     datacenters = fields.texts("Datacenters")
     nearest, targets = fields.number("NearestN"), fields.objects("Targets")
     if targets and (nearest or datacenters):
         raise HttpError(400, "Targets cannot be populated with NearestN or Datacenters")
     for one in targets:
-        refuse(one, ("Peer",))
+        one.only(field_names.FAILOVER_TARGET)
     return Failover(nearest, datacenters or tuple(one.text("Datacenter") for one in targets))

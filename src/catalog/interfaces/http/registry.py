@@ -76,8 +76,9 @@ async def respond_list(
     """
     passes = filter_of(call, fields)  # first: an invalid filter must not wait for news
     value, headers = await read(call, request)
-    found = filter(passes, objects(value))
-    return await json_list(found, headers=headers, pretty=call.options.pretty)
+    return await json_list(
+        objects(value), passes=passes, headers=headers, pretty=call.options.pretty
+    )
 
 
 def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any, Final
 
@@ -16,6 +16,7 @@ __all__ = [
     "RESPONSE_BYTES_MAX",
     "empty",
     "error_response",
+    "in_steps",
     "json_list",
     "json_response",
     "read_headers",
@@ -40,8 +41,23 @@ def json_response(
     return _response(text.encode(errors="replace"), headers=headers, status=status)
 
 
+async def in_steps(
+    objects: Iterable[Any], passes: Callable[[Any], bool] | None, take: Callable[[list[Any]], None]
+) -> None:
+    """Give the objects that pass a filter to `take`, and let other tasks run in between."""
+    rest = iter(objects)
+    while step := list(islice(rest, OBJECTS_PER_STEP)):
+        if passed := step if passes is None else list(filter(passes, step)):
+            take(passed)
+        await trio.lowlevel.checkpoint()
+
+
 async def json_list(
-    objects: Iterable[Any], *, headers: dict[str, str] | None = None, pretty: bool = False
+    objects: Iterable[Any],
+    *,
+    passes: Callable[[Any], bool] | None = None,
+    headers: dict[str, str] | None = None,
+    pretty: bool = False,
 ) -> Response:
     """Return objects as a JSON list, made step by step so that the agent can do other work.
 
@@ -49,8 +65,11 @@ async def json_list(
         HttpError: the response would be larger than `RESPONSE_BYTES_MAX`.
 
     """
-    parts, size, rest = [], 0, iter(objects)
-    while step := list(islice(rest, OBJECTS_PER_STEP)):
+    parts: list[bytes] = []
+    size = 0
+
+    def encode(step: list[Any]) -> None:
+        nonlocal size
         if pretty:
             text = json.dumps(step, indent=4, ensure_ascii=False)[2:-2]
         else:
@@ -63,7 +82,8 @@ async def json_list(
                 f"the response is larger than {RESPONSE_BYTES_MAX} bytes; ask for less, for "
                 f"example with a longer prefix",
             )
-        await trio.lowlevel.checkpoint()
+
+    await in_steps(objects, passes, encode)
     if pretty and parts:
         return _response(b"[\n" + b",\n".join(parts) + b"\n]\n", headers=headers)
     return _response(b"[" + b",".join(parts) + b"]", headers=headers)

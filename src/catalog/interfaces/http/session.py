@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from catalog.interfaces.http import to_json
+from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -38,6 +38,7 @@ async def create(call: Call) -> Response:
 
 
 def _settings(fields: Fields) -> dict[str, Any]:
+    fields.only(field_names.SESSION)
     ttl = fields.duration("TTL") or None
     if ttl is not None and not TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX:
         # Clients recognise this error by Consul's status and words.
@@ -49,9 +50,9 @@ def _settings(fields: Fields) -> dict[str, Any]:
     delay = fields.duration("LockDelay")
     if delay is not None:
         settings["lock_delay"] = delay if delay * 1e9 >= SECONDS_BELOW else delay * 1e9
-    for name in ("Checks", "NodeChecks"):
-        if name in fields:
-            settings["node_checks"] = fields.texts(name)
+    if "Checks" in fields or "NodeChecks" in fields:
+        both = fields.texts("NodeChecks") + fields.texts("Checks")
+        settings["node_checks"] = tuple(dict.fromkeys(both))
     if "ServiceChecks" in fields:
         settings["service_checks"] = tuple(
             one.text("ID") for one in fields.objects("ServiceChecks")

@@ -62,6 +62,7 @@ CONSUL_VERSION: Final = "1.22.0"
 """The version of Consul whose API this interface follows. Clients choose by it what they send."""
 NO_PROXY: Final = {"Mode": "", "MeshGateway": {}, "Expose": {}}
 TEXTS: Final = {ANY_KEY: str}
+LOCALITY_FIELDS: Final = {"Region": str, "Zone": str}
 
 
 # Nodes.
@@ -73,6 +74,7 @@ NODE_FIELDS: Final = {
     "Datacenter": str,
     "TaggedAddresses": TEXTS,
     "Meta": TEXTS,
+    "Locality": LOCALITY_FIELDS,
     "PeerName": str,
     "CreateIndex": int,
     "ModifyIndex": int,
@@ -129,7 +131,9 @@ SERVICE_FIELDS: Final = {
     "Meta": TEXTS,
     "Port": int,
     "Address": str,
+    "Ports": [{"Name": str, "Port": int, "Default": bool}],
     "SocketPath": str,
+    "Locality": LOCALITY_FIELDS,
     "TaggedAddresses": {ANY_KEY: {"Address": str, "Port": int}},
     "Weights": {"Passing": int, "Warning": int},
     "EnableTagOverride": bool,
@@ -193,7 +197,7 @@ def _flat_name(name: str) -> str:
 INDEXES: Final = {"CreateIndex", "ModifyIndex"}
 FLAT_NAMES: Final = {name: _flat_name(name) for name in SERVICE_FIELDS.keys() - INDEXES}
 CATALOG_SERVICE_FIELDS: Final = {
-    **{name: kind for name, kind in NODE_FIELDS.items() if name != "Meta"},
+    **{name: kind for name, kind in NODE_FIELDS.items() if name not in ("Meta", "Locality")},
     "NodeMeta": TEXTS,
     **{flat: SERVICE_FIELDS[name] for name, flat in FLAT_NAMES.items()},
 }

@@ -14,7 +14,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from catalog.interfaces.http import to_json
+from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_list
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -200,6 +200,7 @@ def _value(fields: Fields) -> bytes:
 
 def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]) -> Step | None:
     inner = fields.object("Node")
+    inner.only(field_names.NODE)
     name, node_id = inner.text("Node"), inner.text("ID")
     if not name:
         if node_id not in names:

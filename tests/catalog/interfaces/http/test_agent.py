@@ -278,3 +278,13 @@ async def test_a_name_that_dns_cannot_find_is_accepted_with_a_warning(web, caplo
 
     assert ["urlprefix-/shop strip=/shop", ""] == found["Service"]["Tags"]
     assert "DNS cannot find service 'my service'" in caplog.text
+
+
+async def test_new_tags_do_not_remove_the_checks_of_a_service(web):
+    """As in Consul: without its check a failed service would count as healthy."""
+    await web.put("agent/service/register", json={"Name": "web", "Check": {"TTL": "60s"}})
+    await web.put("agent/check/warn/service:web")
+    await web.put("agent/service/register", json={"Name": "web", "Tags": ["new"]})
+
+    (check,) = (await web.get("health/checks/web")).json()
+    assert ("warning", ["new"]) == (check["Status"], check["ServiceTags"])

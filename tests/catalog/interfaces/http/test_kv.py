@@ -239,3 +239,12 @@ async def test_invalid_requests_are_refused(web):
 async def test_a_value_may_have_512_kib(web):
     """That is Consul's limit."""
     assert await put(web, "kv/a", bytes(524288)) is True
+
+
+async def test_a_line_break_in_the_path_is_not_dropped(web):
+    """A variable with a line break at its end must not delete other keys."""
+    await web.put("kv/a", content=b"1")
+    await web.delete("kv/a%0A")
+    await web.delete("kv/%0A?recurse")
+
+    assert b"1" == (await web.get("kv/a?raw")).content

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from trio.testing import assert_checkpoints
 
 from catalog.interfaces.http import responses
 from catalog.interfaces.http.errors import HttpError
@@ -75,3 +76,9 @@ def test_index_0_is_sent_as_1():
     assert "1" == headers["X-Consul-Index"]
     assert "true" == headers["X-Consul-KnownLeader"]
     assert "250" == headers["X-Consul-LastContact"]
+
+
+async def test_other_tasks_run_while_a_filter_rejects_everything():
+    """Filtering is the expensive part, whatever its result."""
+    with assert_checkpoints():
+        assert b"[]" == (await json_list([{"a": 1}] * 200, passes=lambda _: False)).body
