@@ -28,7 +28,13 @@ LENGTHS = (10_000, 8192, 4096, 1024, 960, 512, 128, 64, 16, 1, 0)
 CHARACTERS = ("x", "Ü", "\U0001f600", " ", "a.", '"', "$", "/")
 NAMES = ("a", "b", "web", "serfHealth", "consul", "service:a", "service:web:1")
 """Used for every kind of name, so that requests often concern the same things."""
-NUMBERS = (2**64, 2**64 - 1, 2**63 - 1, 2**31, 65535, 1000, 128, 64, 7, 1, 0, -1)
+SPECIAL = (
+    "http://127.0.0.1:1/",
+    '{"key_prefix": {"": {"policy": "read"}}}',
+    *(f"{number}1111111-1111-1111-1111-111111111111" for number in range(3)),
+)
+"""For fields that accept no ordinary text."""
+NUMBERS = (2**64 - 1, 2**63 - 1, 2**31, 65535, 1000, 128, 64, 7, 1, 0, -1)
 SECONDS = (1e300, 366 * 86400.0, 86400.0, 60.0, 1e-9, 0.0, -1.0)
 SIZES = (600_000, 524_288, 100, 1, 0)
 """Sizes of bytes values, largest first."""
@@ -75,11 +81,14 @@ class Extremes:
                 return default
             if not default.takes_self:
                 return default.factory()
-        candidates = self._candidates(field.type)
+        candidates = [*getattr(field.validator, "options", ())] or self._candidates(field.type)
         start = self._random.randrange(len(candidates))
         for value in (*candidates[start:], *candidates[:start]):
             if _accepts(field, value):
                 return value
+        if field.type is str:
+            special = [text for text in SPECIAL if _accepts(field, text)]
+            return self._random.choice(special or candidates)
         return candidates[start]
 
     def _candidates(self, kind: Any) -> list[Any]:

@@ -15,27 +15,31 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import trio
 from attrs import evolve, frozen
 
 import catalog
 from catalog import AgentConfig, CatalogError
-from catalog.requests import Request
+from catalog.config.access import AccessConfig
+from catalog.requests import Request, SetAgentToken, Write
 from catalog.requests.agent import ForceLeave, JoinOthers, Leave
 from catalog.requests.base import REQUESTS
-from catalog.requests.operator import RemovePeer, RestoreChunk
+from catalog.requests.operator import ReadSnapshot, RemovePeer, RestoreChunk
+from catalog.values.commands import Command
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]
 
 SERVERS: Final = ("a", "b", "web")
 """Names that `Extremes` uses as well, so that requests concern existing nodes."""
-SPARED: Final = (Leave, ForceLeave, JoinOthers, RemovePeer)
-"""Requests that are meant to take servers out of the cluster."""
+SPARED: Final = (Leave, ForceLeave, JoinOthers, RemovePeer, SetAgentToken)
+"""Requests that are meant to take servers out of the cluster, or their permissions away."""
 WAIT_SECONDS: Final = 0.01
 """How long a request waits for changes."""
+TOKEN: Final = "management"
+"""Access control is enabled, so that its commands reach the log too."""
 CALLERS: Final = 16
 START_SECONDS_MAX: Final = 60.0
 
@@ -76,25 +80,31 @@ async def fuzz(directory: Path, *, requests: int, seed: int = 0) -> FuzzReport:
         async with _cluster(directory) as agents, trio.open_nursery() as nursery:
             for number in range(CALLERS):
                 extremes = Extremes(Random(random.random()))
-                count = len(range(number, requests, CALLERS))
+                numbers = range(number, requests, CALLERS)
                 agent = agents[number % len(agents)]
-                nursery.start_soon(_send, agent.address, extremes, count, outcomes)
+                nursery.start_soon(_send, agent.address, extremes, numbers, outcomes)
         async with _cluster(directory) as agents:
-            await agents[0].put("after the restart", b"")
-            snapshots = set()
-            for agent in agents:
-                await agent.get("after the restart")  # so that it has applied everything
-                replica: Any = agent.parts.replica
-                snapshots.add(replica.registry.to_bytes())
+            await agents[0].with_token(TOKEN).put("after the restart", b"")
+            snapshots = await _states(agents)
     finally:
         logger.removeHandler(faults)
     return FuzzReport(outcomes.total(), dict(outcomes), faults.texts, equal=len(snapshots) == 1)
 
 
-async def _send(address: str, extremes: Extremes, count: int, outcomes: Counter[str]) -> None:
+async def _states(agents: Sequence[Any]) -> set[bytes]:
+    """Return the servers' states at one index; the agents keep writing their checks."""
+    registries = [agent.parts.replica.registry for agent in agents]
+    with trio.fail_after(START_SECONDS_MAX):
+        while len({one.applied for one in registries}) > 1:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+    return {one.to_bytes() for one in registries}
+
+
+async def _send(address: str, extremes: Extremes, numbers: range, outcomes: Counter[str]) -> None:
     kinds = [kind for kind in REQUESTS.values() if kind not in SPARED]
+    kinds += [Write] * len(get_args(Command))  # each type of command is a type of request
     async with catalog.connect(address) as client:
-        for number in range(count):
+        for number in numbers:
             request = _quick(extremes.draw(kinds[number % len(kinds)]))
             try:
                 await client.ask(request)
@@ -106,9 +116,11 @@ async def _send(address: str, extremes: Extremes, count: int, outcomes: Counter[
 
 def _quick(request: Request[Any]) -> Request[Any]:
     """Return a request for this data centre that does not wait long."""
-    changes: dict[str, Any] = {"datacenter": ""}
+    changes: dict[str, Any] = {"datacenter": "", "acl_token": TOKEN}
     if hasattr(request, "wait"):
         changes["wait"] = WAIT_SECONDS
+    if isinstance(request, ReadSnapshot):
+        changes["token"] = f"a/{request.token.replace('/', '')}"  # an unknown server is waited for
     if isinstance(request, RestoreChunk):
         changes["sha256"] = b""  # a restored snapshot would undo what the others did
     return evolve(request, **changes)
@@ -126,6 +138,7 @@ async def _cluster(directory: Path) -> AsyncIterator[list[catalog.Agent]]:
                 bootstrap_expect=len(SERVERS),
                 bind="127.0.0.1:0",
                 join=[agents[0].address] if agents else [],
+                acl=AccessConfig(enabled=True, initial_management=TOKEN),
                 data_dir=directory / name,
             )
             agents.append(await stack.enter_async_context(catalog.open_catalog(config)))
