@@ -55,8 +55,8 @@ class PrintVersion(argparse.Action):
         parser.exit()
 
 
-def build_parser() -> argparse.ArgumentParser:
-    """Return the parser of the whole command; `command` names the subcommand."""
+def build_parser(command: str = "") -> argparse.ArgumentParser:
+    """Return a parser for at least this command; by default for all, which takes longer."""
     parser = Parser(
         prog="catalog",
         description="Run and query the agents of a service registry.",
@@ -70,6 +70,10 @@ def build_parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(
         dest="command", metavar="COMMAND", required=True, title="commands"
     )
+    for group in (service_arguments, key_arguments, operating_arguments):
+        if command in group.COMMANDS:
+            group.add_commands(commands)
+            return parser
     agent_arguments.add_commands(commands)
     service_arguments.add_commands(commands)
     key_arguments.add_commands(commands)
@@ -83,7 +87,8 @@ def build_parser() -> argparse.ArgumentParser:
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Return the options; raise `Failure` if they are invalid."""
-    return build_parser().parse_args(arguments)
+    words = sys.argv[1:] if arguments is None else arguments
+    return build_parser(*words[:1]).parse_args(words)
 
 
 def _add_tls(commands: Any) -> None:

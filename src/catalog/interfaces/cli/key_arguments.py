@@ -15,8 +15,9 @@ from catalog.interfaces.cli.parser import (
     seconds,
 )
 
-__all__ = ["add_commands"]
+__all__ = ["COMMANDS", "add_commands"]
 
+COMMANDS = ("kv", "session", "lock")
 LOCK_EPILOG = """\
 Write flags before KEY. The program runs without a shell, with CATALOG_LOCK_KEY,
 CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN in its environment. The token is a fencing token: it

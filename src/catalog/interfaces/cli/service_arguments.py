@@ -18,8 +18,9 @@ from catalog.interfaces.cli.parser import (
     seconds,
 )
 
-__all__ = ["WATCHED", "add_commands"]
+__all__ = ["COMMANDS", "WATCHED", "add_commands"]
 
+COMMANDS = "members", "nodes", "info", "datacenters", "services", "lookup", "maint", "watch", "rtt"
 WATCHED = {
     "service": "a service's instances",
     "services": "the list of services",
