@@ -10,11 +10,17 @@ import re
 import runpy
 import shutil
 
+import dns.message
+import dns.query
+import httpx
+
 from tests.test_runbooks import ROOT, Night, night
 
 __all__ = ["night"]
 
 HOSTS = {"s1": 1, "s2": 2, "s3": 3, "s4": 4, "c1": 11}
+EACH = "# on each agent, with its name in $NAME"
+TOKEN = "if [ -e management.token ]; then export CATALOG_TOKEN_FILE=management.token; fi"
 QUICK = """
 [autopilot]
 stable_seconds = 0.2
@@ -35,8 +41,14 @@ def runbooks(page: str) -> dict[str, list[str]]:
 def follow(night: Night, *blocks: str) -> str:
     """Run blocks in the directory that all machines share as /etc/catalog."""
     on = r"export CATALOG_CONFIG=/etc/catalog/\1.toml"
-    scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in blocks)
-    return "".join(night.run(f"cd /etc/catalog\n{script}") for script in scripts)
+    each = [
+        block.replace(EACH, f"NAME={name}\n# on {name}")
+        for block in blocks
+        for name in (("s1", "s2", "s3", "c1") if EACH in block else ("",))
+    ]
+    scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in each)
+    night.places["/var/log/catalog"] = str(night.home / "backups")
+    return "".join(night.run(f"cd /etc/catalog\n{TOKEN}\n{script}") for script in scripts)
 
 
 def configure(night: Night, key_file: str) -> None:
@@ -48,6 +60,21 @@ def configure(night: Night, key_file: str) -> None:
         text = text.replace('bind = "10.0.0.1:', f'bind = "10.0.0.{host}:')
         text = text.replace("GOSSIP-KEY", (directory / key_file).read_text().strip())
         (directory / f"{name}.toml").write_text(night.place(text + QUICK))
+
+
+def enable_access_control(night: Night) -> None:
+    """Follow that runbook: a client without a token can write after each step but the last."""
+    host, statuses = night.place("10.0.0.11"), []
+    for blocks in runbooks("access-control.md").values():
+        follow(night, *blocks)
+        answer = httpx.put(f"http://{host}:8500/v1/kv/old", timeout=30, trust_env=False)
+        statuses.append(answer.status_code)
+    assert [200, 200, 200, 200, 403] == statuses
+    logs = "".join(path.read_text() for path in (night.home / "run").glob("*.log"))
+    assert "would be denied: anonymous token lacks permission 'key:write' on \"old\"" in logs
+    assert dns.query.tcp(dns.message.make_query("s1.node.consul", "A"), host, 30, 8600).answer
+    with (night.home / "etc" / "s4.toml").open("a") as file:
+        file.write('[acl]\nenabled = true\ndefault_policy = "deny"\n')
 
 
 def test_an_operator_follows_the_production_page(night):
@@ -64,6 +91,7 @@ def test_an_operator_follows_the_production_page(night):
         follow(night, *blocks)
         if title == "Rotate the gossip key":
             configure(night, "new-gossip.key")
+            enable_access_control(night)
 
     assert "green" == follow(night, "# on c1\ncatalog kv get color")
     peers = follow(night, "# on c1\ncatalog operator peers")

@@ -21,7 +21,8 @@ from attrs import define, evolve, field, frozen
 import quorum
 import rumor
 from catalog.access.control import AccessControl
-from catalog.client.api import Catalog, Scoped
+from catalog.access.dns_token import ForDns
+from catalog.client.api import Catalog
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.tls import Trust
 from catalog.errors import CatalogError, ConfigError, Unavailable
@@ -31,12 +32,15 @@ from catalog.node.keys import change_keys
 from catalog.node.members import KnownAgents
 from catalog.node.unique_name import UniqueName
 from catalog.requests import (
+    AgentDetails,
     AgentInfo,
     AskedNode,
     ChangeKeys,
     ExecuteQuery,
     ForceLeave,
     Info,
+    InspectAgent,
+    InspectCluster,
     JoinOthers,
     Leave,
     Member,
@@ -159,7 +163,12 @@ class Agent(Catalog):
     @property
     def for_dns(self) -> Catalog:
         """The catalog for the DNS interface, which has a token of its own."""
-        return ForDns(self)
+        return ForDns(self, self.parts.access)
+
+    @property
+    def for_configured_services(self) -> Catalog:
+        """The catalog with the present token for the services of the configuration file."""
+        return self.with_token(self.parts.access.tokens.services)
 
     async def wait_leader(self) -> str:
         """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""
@@ -218,6 +227,10 @@ class Agent(Catalog):
         """
         return None if self._trust is None else self._trust.check_own()
 
+    def set_report_only(self, *, enabled: bool) -> None:
+        """Change `AccessConfig.report_only` without a restart."""
+        self.parts.access.set_report_only(enabled=enabled)
+
     def statistics(self) -> AgentStatistics:
         """Return numbers for monitoring."""
         parts = self.parts
@@ -233,8 +246,12 @@ class Agent(Catalog):
 
     # Requests.
 
-    @answers(Info)
-    async def _info(self, _request: Info) -> AgentInfo:
+    @answers(InspectAgent)
+    async def _inspect(self, _request: InspectAgent) -> AgentDetails:
+        return AgentDetails(await self._info(Info()), self.parts.agents.me.to_member())
+
+    @answers(Info, InspectCluster)
+    async def _info(self, _request: Info | InspectCluster) -> AgentInfo:
         parts, config, known = self.parts, self.parts.config, self.parts.agents.known
         info = AgentInfo(
             name=self.name,
@@ -312,7 +329,7 @@ class Agent(Catalog):
     @answers(ChangeKeys)
     async def _change_keys(self, request: ChangeKeys) -> Any:
         if not request.wan:
-            return await change_keys(self.parts.gossip, request, self.ask)
+            return await change_keys(self.parts.gossip, request, self.parts.dispatcher.ask)
         if self.parts.pool is not None:
             return await change_keys(self.parts.pool.gossip, request)
         return await self.parts.wan.ask(request)
@@ -323,12 +340,22 @@ class Agent(Catalog):
         parts = self.parts
         if not request.agent and not request.datacenter:  # coordinates are local to a data centre
             request = evolve(request, agent=self.name)
-        if not parts.config.server:
+        if parts.replica is None:
             return await parts.servers.ask(request)
+        registry = parts.replica.registry
+
+        async def here(one: Request[Any]) -> Any:
+            return unpacked(await parts.servers.ask(one))
+
+        def token_of(query_id: str) -> str:
+            query = registry.tables.queries.get(query_id)
+            return "" if query is None else query.token
+
         return await execute(
             request,
-            here=parts.servers.ask,
-            anywhere=self.ask,
+            here=here,
+            anywhere=parts.dispatcher.ask,
+            token_of=token_of,
             datacenter=parts.config.datacenter,
             random=self._random,
         )
@@ -349,19 +376,6 @@ class Agent(Catalog):
         except ModuleNotFoundError as error:
             raise ValueError("metrics need the extra: pip install 'quorumkit[metrics]'") from error
         return exposition(self)
-
-
-class ForDns(Scoped):
-    """The catalog with the agent's present token for DNS."""
-
-    def __init__(self, agent: Agent) -> None:
-        super().__init__(agent)
-        self._tokens = agent.parts.access.tokens
-
-    async def ask(self, request: Request[T]) -> T:
-        """See `Catalog.ask`."""
-        answer: T = await self._here.ask(replaced(request, acl_token=self._tokens.dns))
-        return answer
 
 
 @cache  # it reads files, and clients ask regularly

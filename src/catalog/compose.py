@@ -207,6 +207,7 @@ def _connect(
             **to_others,
         )
     dispatcher = Dispatcher(config.datacenter, servers=servers, wan=elsewhere)
+    dispatcher.audited = audit.enabled
     access = AccessControl(config, dispatcher.ask, audit)
     registrations = AntiEntropy(
         agents.me.to_node(),

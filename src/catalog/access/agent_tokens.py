@@ -38,6 +38,11 @@ class AgentTokens:
         """The token for a server's own work, if there is no other."""
         self._path = None if directory is None else directory / FILE
         self._saved = {} if self._path is None or not config.enabled else _load(self._path)
+        if config.enabled and self.default:
+            log.warning(
+                "HTTP and DNS clients without a token have the permissions of the default token; "
+                "prefer a token for each client, and the dns token"
+            )
 
     def get(self, purpose: AgentToken) -> str:
         """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
@@ -61,7 +66,7 @@ class AgentTokens:
     @property
     def services(self) -> str:
         """The token for the services in the configuration file."""
-        return self.get(AgentToken.SERVICES) or self.default
+        return self.get(AgentToken.SERVICES) or self.default or self.agent
 
     @answers(SetAgentToken)
     async def set(self, request: SetAgentToken) -> None:

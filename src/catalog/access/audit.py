@@ -9,22 +9,24 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from logging.handlers import QueueListener, RotatingFileHandler
 from queue import Full, Queue
 from typing import Any, Final
 
+from catalog.access.needs import Need
+from catalog.access.resolver import Caller
 from catalog.config.access import AccessConfig
 from catalog.errors import StartError
-from catalog.requests import CALLER_ADDRESS, Request
+from catalog.requests import Request
 
 log = logging.getLogger("catalog")
 
 LINES_MAX: Final = 10_000
 """Lines that wait to be written."""
-NAMES: Final = ("name", "key", "prefix", "service_id", "check_id", "session", "node", "accessor")
+NAMES: Final = ("name", "key", "prefix", "service_id", "check_id", "node", "accessor")
 """The request fields that name the affected resource."""
 
 
@@ -32,34 +34,44 @@ class Audit:
     """Writes decisions to the audit log. Without a queue it does nothing."""
 
     def __init__(self, queue: Queue[logging.LogRecord] | None = None) -> None:
+        self.enabled = queue is not None
         self._queue = queue
         self._missing = 0
         """Lines for which the queue had no room."""
 
-    def write(self, request: Request[Any], accessor: str, *, allowed: bool, reason: str) -> None:
+    def write(
+        self,
+        request: Request[Any],
+        caller: Caller | None,
+        needs: Sequence[Need],
+        decision: str,
+        command: object = None,
+    ) -> None:
         """Write one decision.
 
         Args:
             request: what was asked for.
-            accessor: identifies the token; empty: it does not exist.
-            allowed: the decision.
-            reason: the rule that decided.
+            caller: the sender; `None`: its token does not exist.
+            needs: the permissions that were checked.
+            decision: `allowed`, `denied`, or `reported` in report-only mode.
+            command: the part of the request that was decided, if it has several.
 
         """
         if self._queue is None:
             return
-        subject = getattr(request, "command", request)
+        subject = command or getattr(request, "command", request)
         line = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
-            "from": CALLER_ADDRESS.get(),
-            "accessor": accessor,
-            "request": type(request).__name__,
-            "command": "" if subject is request else type(subject).__name__,
-            "about": {name: getattr(subject, name) for name in NAMES if hasattr(subject, name)},
-            "allowed": allowed,
-            "reason": reason,
+            "from": request.forwarded_for.split(),
+            "accessor": caller and caller.token.accessor,
+            "request": type(subject).__name__,
+            "about": _about(subject),
+            "decision": decision,
+            "reasons": ["the token does not exist"]
+            if caller is None
+            else [f"{need}: {caller.permissions.explain(need)}" for need in needs],
         }
-        record = logging.makeLogRecord({"msg": json.dumps(line, default=str)})
+        record = logging.makeLogRecord({"msg": json.dumps(line)})
         try:
             self._queue.put_nowait(record)
         except Full:
@@ -70,6 +82,15 @@ class Audit:
             if self._missing:
                 log.warning("%d lines are missing in the audit log", self._missing)
             self._missing = 0
+
+
+def _about(subject: object) -> dict[str, str]:
+    """Return the names in a request or command, and in the value that it writes."""
+    parts = {kind: getattr(subject, kind, None) for kind in ("service", "token", "policy", "role")}
+    found = {kind: one for kind in ("policy", "role") if isinstance(one := parts[kind], str)}
+    for part in (subject, *parts.values()):
+        found |= {name: one for name in NAMES if isinstance(one := getattr(part, name, 0), str)}
+    return found
 
 
 class Files(RotatingFileHandler):
@@ -118,5 +139,7 @@ def open_audit(config: AccessConfig) -> Iterator[Audit]:
     try:
         yield Audit(queue)
     finally:
+        queue.join()  # `stop` needs room in the queue
         listener.stop()
-        files.close()
+        with suppress(OSError):  # `Files` has reported it
+            files.close()

@@ -4,16 +4,18 @@ Each request is checked by the agent that executes it. `protected` wraps the met
 requests; without access control nothing is wrapped. The steps are always the same:
 
 1. Find the caller by the token in the request.
-2. Compare the permissions that the request declares with those of the caller.
+2. Compare the permissions that the request declares with the caller's (`Permissions.missing`).
 3. Answer the request. If it waits for a change and the token ends meanwhile, it fails at once.
-4. Remove from the result what the caller may not read.
+4. If it is a read and the caller's permissions have changed since step 1, repeat step 2.
+5. Remove from the result what the caller may not read.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
+from hmac import compare_digest
 from typing import Any, Final
 
 import trio
@@ -21,24 +23,39 @@ import trio
 import quorum
 from catalog.access.agent_tokens import AgentTokens
 from catalog.access.audit import Audit
-from catalog.access.commands import needs_of_step
-from catalog.access.needs import OPEN, Facts, Need
+from catalog.access.commands import needs_of_steps
+from catalog.access.needs import OPEN, READ, WRITE, Facts, Need
 from catalog.access.permissions import Permissions
-from catalog.access.resolver import Caller, Resolver
+from catalog.access.resolver import NOT_FOUND, Caller, Resolver
 from catalog.access.rules import Access, Rule
 from catalog.access.visible import Filter
-from catalog.errors import PermissionDenied, TokenNotFound, Unavailable
-from catalog.requests import AgentToken, Answerer, ExecuteQuery, Handler, Request, Write
+from catalog.errors import PermissionDenied, TokenNotFound
+from catalog.requests import (
+    CALLER_ADDRESS,
+    AgentToken,
+    Answerer,
+    Consistency,
+    ExecuteQuery,
+    Follow,
+    FollowedNews,
+    FollowKeys,
+    FollowMany,
+    Handler,
+    Keys,
+    Request,
+    Write,
+)
 from catalog.values.access import ANONYMOUS
-from catalog.values.commands import Batch, Operation, Transaction
-from catalog.values.prepared_queries import QueryResult
+from catalog.values.commands import Batch, Transaction
 from catalog.values.results import Applied, Refusal
 from catalog.values.unchecked import replaced
 
 log = logging.getLogger("catalog")
 
+REPORT_SECONDS: Final = 60.0
+"""Report-only mode logs the same denial again after this time."""
 REPORTS_MAX: Final = 1000
-"""Different denials that are logged in report-only mode; a restart begins anew."""
+"""Different denials that it logs in this time."""
 IMPLICIT: Final = (
     ". The anonymous token is used implicitly when a request does not specify a token."
 )
@@ -59,10 +76,15 @@ class Authorizer:
         self.resolver = resolver
         """A server replaces it once it has a replica."""
         self._audit = audit
-        self._report_only = report_only
+        self.report_only = report_only
         self._tokens = tokens
-        self._node = node
-        self._reported: dict[str, None] = {}
+        rules = Rule("agent", WRITE, node), Rule("node", READ, prefix=True)
+        self._recovery = Caller(
+            replaced(ANONYMOUS, accessor="agent-recovery"),
+            Permissions([("agent recovery", rules)], Access.DENY),
+        )
+        self._reported: set[str] = set()
+        self._reported_until = 0.0
 
     def protected(
         self,
@@ -86,88 +108,93 @@ class Authorizer:
     async def _answer(
         self, handler: Handler, facts: Facts, server: quorum.Server | None, request: Request[Any]
     ) -> Any:
-        if request.ANSWERER is Answerer.LEADER and server is not None and not server.is_leader:
+        if server is not None and not server.is_leader and _needs_leader(request):
             raise quorum.NotLeader(server.leader)  # only the leader decides, and only once
         caller = await self._caller(request)
+        if caller.permissions.missing(request.NEEDS.find(request, facts)) is not None:
+            caller = await self._caller(request, fresh=True)  # it may just have been granted
+        elif not self._audit.enabled:
+            return await self._execute(handler, facts, request, caller)
         if isinstance(request, Write) and isinstance(request.command, Batch | Transaction):
-            return self._shown(await self._write(handler, facts, request, caller), caller, request)
-        error = self._error(request, request.NEEDS.find(request, facts), caller)
-        if error is not None:
-            raise error
-        if request.patience:
-            result = await self._wait(handler, request)
-            caller = await self._caller(request)  # its permissions may have changed
-        else:
-            result = await handler(request)
-        if isinstance(request, ExecuteQuery):
-            caller = await self._executing(result.value, caller)
-        return self._shown(result, caller, request, facts.node)
+            return await self._write(handler, facts, request, caller)
+        self._check(request, facts, caller)
+        return await self._execute(handler, facts, request, caller)
 
-    async def _caller(self, request: Request[Any]) -> Caller:
+    async def _execute(
+        self, handler: Handler, facts: Facts, request: Request[Any], caller: Caller
+    ) -> Any:
+        """Answer a permitted request, without the parts that the caller may not read."""
+        # The names of folders must come from the keys that remain after filtering.
+        asked = replaced(request, separator="") if isinstance(request, Keys) else request
+        waits = bool(request.patience and request.REPEATABLE)
+        result = await (self._wait(handler, asked) if waits else handler(asked))
+        if waits or request.ANSWERER is Answerer.SERVER:
+            before, caller = caller, await self._caller(request)
+            if caller is not before:
+                self._check(request, facts, caller)
+        if isinstance(request, FollowMany):
+            return self._permitted_news(result, facts, request, caller)
+        if isinstance(request, ExecuteQuery) and result.value and result.value.query.token:
+            caller = await self.resolver.find(result.value.query.token)
+        seen = Filter(caller, facts.node, request, self.report_only)
+        shown = seen.apply(result)
+        if seen.hidden and self.report_only:
+            self._report(request, str(_denied(seen.hidden, caller)))
+        return shown
+
+    async def _caller(self, request: Request[Any], *, fresh: bool = False) -> Caller:
         secret = request.acl_token or ANONYMOUS.secret
+        recovery = self._tokens.get(AgentToken.RECOVERY)
+        if recovery and compare_digest(secret.encode(), recovery.encode()):
+            return self._recovery
         try:
-            return await self.resolver.find(secret)
-        except (TokenNotFound, Unavailable) as error:
-            if secret == self._tokens.get(AgentToken.RECOVERY):
-                return self._recovering(secret)
-            if isinstance(error, Unavailable):
+            return await self.resolver.find(secret, fresh=fresh)
+        except TokenNotFound:
+            decision = "reported" if self.report_only else "denied"
+            self._audit.write(request, None, (), decision)
+            if not self.report_only:
                 raise
-            if self._report_only:
-                self._report("its token does not exist", request)
-                return await self.resolver.find(ANONYMOUS.secret)
-            self._audit.write(request, "", allowed=False, reason="the token does not exist")
-            raise
-
-    def _recovering(self, secret: str) -> Caller:
-        """Return the holder of the recovery token, for which no server is needed."""
-        rules = Rule("agent", Access.WRITE, self._node), Rule("node", Access.READ, prefix=True)
-        permissions = Permissions([("agent recovery", rules)], Access.DENY)
-        return Caller(replaced(ANONYMOUS, accessor="agent-recovery", secret=secret), permissions)
-
-    async def _executing(self, result: QueryResult | None, caller: Caller) -> Caller:
-        """Return whose permissions count for the result of a prepared query."""
-        if result is None or not result.query.token:
-            return caller
-        return await self.resolver.find(result.query.token)
+        self._report(request, "its token does not exist")
+        return await self.resolver.find(ANONYMOUS.secret)
 
     async def _wait(self, handler: Handler, request: Request[Any]) -> Any:
         """Answer a request that may wait for a change; fail as soon as its token ends."""
+        if self.report_only:
+            return await handler(request)
         with trio.CancelScope() as scope:
             secret = request.acl_token or ANONYMOUS.secret
             with self.resolver.watching(secret, scope.cancel):
                 return await handler(request)
-        raise TokenNotFound("ACL not found")
+        raise TokenNotFound(NOT_FOUND)
 
-    # Decisions.
+    def _check(self, request: Request[Any], facts: Facts, caller: Caller) -> None:
+        if error := self._error(request, tuple(request.NEEDS.find(request, facts)), caller):
+            raise error
 
     def _error(
-        self, request: Request[Any], needs: Iterable[Need], caller: Caller
+        self, request: Request[Any], needs: Sequence[Need], caller: Caller, command: object = None
     ) -> PermissionDenied | None:
-        """Return why a request is denied; `None`: it is allowed."""
-        allowed = ""
-        for need in needs:
-            reason, granted = self._decide(need, caller)
-            if not granted:
-                self._audit.write(request, caller.token.accessor, allowed=False, reason=reason)
-                error = _denied(need, caller)
-                if not self._report_only or need.resource == "acl":
-                    return error
-                self._report(f"{error} ({reason})", request)
-            allowed = reason
-        self._audit.write(request, caller.token.accessor, allowed=True, reason=allowed)
+        """Record the decision about a request, or one of its commands; `None`: carry it out."""
+        need = caller.permissions.missing(needs)
+        if need is None:
+            self._audit.write(request, caller, needs, "allowed", command)
+            return None
+        error = _denied(need, caller)
+        enforced = not self.report_only or need.resource == "acl"
+        self._audit.write(request, caller, needs, "denied" if enforced else "reported", command)
+        if enforced:
+            return error
+        self._report(request, str(error))
         return None
 
-    def _decide(self, need: Need, caller: Caller) -> tuple[str, bool]:
-        decide = caller.permissions.decide_below if need.below else caller.permissions.decide
-        decision = decide(need.resource, need.access, need.name)
-        if not decision.allowed and need.instead is not None:
-            return self._decide(need.instead, caller)
-        return str(decision), decision.allowed
-
-    def _report(self, text: str, request: Request[Any]) -> None:
-        line = f"{type(request).__name__} would be denied: {text}"
+    def _report(self, request: Request[Any], why: str) -> None:
+        if trio.current_time() >= self._reported_until:
+            self._reported, self._reported_until = set(), trio.current_time() + REPORT_SECONDS
+        why = why.removeprefix("Permission denied: ").removesuffix(IMPLICIT)
+        source = CALLER_ADDRESS.get() or "this agent"
+        line = f"{type(request).__name__} would be denied: {why} (from {source})"
         if line not in self._reported and len(self._reported) < REPORTS_MAX:
-            self._reported[line] = None
+            self._reported.add(line)
             log.warning("%s", line)
 
     async def _write(
@@ -177,15 +204,18 @@ class Authorizer:
         command = request.command
         assert isinstance(command, Batch | Transaction), "others have one part"
         steps = command.commands if isinstance(command, Batch) else command.steps
-        errors = [self._error(request, needs_of_step(one, facts), caller) for one in steps]
-        if not any(errors):
-            result: Applied = await handler(request)
-            return result
-        rest = [step for step, error in zip(steps, errors, strict=True) if error is None]
+        errors = [
+            self._error(request, needs, caller, step)
+            for step, needs in zip(steps, needs_of_steps(steps, facts), strict=True)
+        ]
         done = Applied(0)
-        if isinstance(command, Batch) and rest:
-            operations = [one for one in rest if isinstance(one, Operation)]
-            done = await handler(replaced(request, entry=Write(Batch(operations)).entry))
+        if not any(errors):
+            done = await self._execute(handler, facts, request, caller)
+            return done
+        if isinstance(command, Batch) and not all(errors):
+            rest = [one for one, error in zip(command.commands, errors, strict=True) if not error]
+            permitted = replaced(request, entry=Write(Batch(rest)).entry)
+            done = await self._execute(handler, facts, permitted, caller)
         answers = iter(done.parts)
         parts = tuple(
             next(answers, Applied(done.index))
@@ -196,24 +226,36 @@ class Authorizer:
         first = next(part for part in parts if not part.ok)
         return Applied(done.index, first.refusal, first.detail, parts)
 
-    def _shown(self, result: Any, caller: Caller, request: Request[Any], node: str = "") -> Any:
-        """Return a result without what the caller may not read."""
-        secret = caller.token.secret
-        seen = Filter(caller.permissions, node, secret, request.NEEDS.names)
-        shown = seen.apply(result)
-        if seen.hidden and self._report_only:
-            accessor = caller.token.accessor
-            self._report(f"token {accessor} may not read the whole result", request)
-            return result
-        return shown
+    def _permitted_news(
+        self, found: FollowedNews, facts: Facts, request: FollowMany, caller: Caller
+    ) -> FollowedNews:
+        """Decide about each result: a server keeps subscriptions for longer than one request."""
+        follows: list[tuple[int, Request[Any]]] = [
+            *((number, Follow(news.update.name, None)) for number, news in found.services),
+            *((number, FollowKeys(news.update.prefix, None)) for number, news in found.prefixes),
+        ]
+        denied = {
+            number: str(error)
+            for number, one in follows
+            if (error := self._error(request, tuple(one.NEEDS.find(one, facts)), caller, one))
+        }
+        return replaced(
+            found,
+            services=tuple(one for one in found.services if one[0] not in denied),
+            prefixes=tuple(one for one in found.prefixes if one[0] not in denied),
+            denied=tuple(denied.items()),
+        )
+
+
+def _needs_leader(request: Request[Any]) -> bool:
+    stale = getattr(request, "consistency", None) is Consistency.STALE
+    return request.ANSWERER is Answerer.LEADER and not stale
 
 
 def _denied(need: Need, caller: Caller) -> PermissionDenied:
     """Return the error in Consul's words, by which clients recognise it."""
     anonymous = caller.token.accessor == ANONYMOUS.accessor
     who = "anonymous token" if anonymous else f"token with AccessorID '{caller.token.accessor}'"
-    about = f' on "{need.name}"' if need.name else ""
     return PermissionDenied(
-        f"Permission denied: {who} lacks permission '{need.resource}:{need.access.value}'{about}"
-        f"{IMPLICIT if anonymous else ''}"
+        f"Permission denied: {who} lacks permission {need}{IMPLICIT if anonymous else ''}"
     )

@@ -43,10 +43,27 @@ def needs_of_command(command: Command, facts: Facts) -> Iterator[Need]:
     """Yield the permissions for a command with all its parts."""
     match command:
         case Batch(parts) | Transaction(parts):
-            for part in parts:
-                yield from needs_of_step(part, facts)
+            for needs in needs_of_steps(parts, facts):
+                yield from needs
         case _:
             yield from needs_of_step(command, facts)
+
+
+def needs_of_steps(steps: Iterable[Step], facts: Facts) -> Iterator[tuple[Need, ...]]:
+    """Yield the permissions for each step; it may refer to a service that an earlier one adds."""
+    services: dict[tuple[str, str], str] = {}
+    checks: dict[tuple[str, str], str] = {}
+    for step in steps:
+        name = None
+        match step:
+            case RegisterService(node, service) if facts.service(node, service.id) is None:
+                services[node, service.id] = service.name
+                checks |= {(node, check_id): service.name for check_id in service.named_checks()}
+            case RegisterCheck(node, check, service_id) if facts.check(node, check.id) is None:
+                name = services.get((node, service_id))
+            case SetCheck(node, check_id) if facts.check(node, check_id) is None:
+                name = checks.get((node, check_id))
+        yield (Need("service", WRITE, name),) if name else tuple(needs_of_step(step, facts))
 
 
 def needs_of_step(step: Step, facts: Facts) -> Iterable[Need]:
@@ -98,7 +115,9 @@ def _needs_of_operation(operation: Operation, facts: Facts) -> Iterable[Need]:
             session_node = facts.session(session_id)
             return () if session_node is None else (Need("session", WRITE, session_node),)
         case SetQuery(query):
-            return (*_of_query(query), *_of_query(facts.query(query.id)))
+            # Without any permission, anonymous callers could fill the registry with queries.
+            own = _of_query(query) or (Need("service", READ, query.service.service),)
+            return (*own, *_of_query(facts.query(query.id)))
         case DeleteQuery(query_id):
             return _of_query(facts.query(query_id))
         case SetRules():

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, TypeAlias, TypeVar
 
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from catalog.access.agent_tokens import AgentTokens
 from catalog.access.audit import Audit
@@ -18,8 +18,17 @@ from catalog.access.resolver import RemoteResolver, ReplicaResolver
 from catalog.access.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.config.agent import AgentConfig
 from catalog.node.local import LocalState
-from catalog.requests import Ask, Handler, Request, handlers_of
+from catalog.requests import (
+    Ask,
+    Authorize,
+    ChangeAccess,
+    Handler,
+    Request,
+    ResolveToken,
+    handlers_of,
+)
 from catalog.server.replica import Replica
+from catalog.values.access import SetToken, Token
 from catalog.values.unchecked import replaced
 
 T = TypeVar("T")
@@ -59,6 +68,11 @@ class AccessControl:
         primary = self.config.acl.primary_datacenter
         return "" if primary == self.config.datacenter else primary
 
+    def set_report_only(self, *, enabled: bool) -> None:
+        """Switch between logging denials and enforcing them."""
+        self.config = evolve(self.config, acl=evolve(self.config.acl, report_only=enabled))
+        self.authorizer.report_only = enabled
+
     async def ask_as_agent(self, request: Request[T]) -> T:
         """Send a request of the agent itself, with its own token unless it has another one."""
         if self.config.acl.enabled and not request.acl_token:
@@ -90,4 +104,9 @@ class AccessControl:
 
     async def _ask_primary(self, request: Request[Any]) -> Any:
         """Have a request answered by the data centre that has the tokens, which also decides."""
+        match request:
+            case ChangeAccess(SetToken(Token(local=True))):
+                raise ValueError(f"local tokens exist only in {self._primary}; nothing changed")
+            case ResolveToken(valid_in="") | Authorize(valid_in=""):
+                request = replaced(request, valid_in=self.config.datacenter)
         return await self.ask(replaced(request, datacenter=self._primary))

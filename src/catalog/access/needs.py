@@ -9,6 +9,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final, Protocol
@@ -37,6 +38,11 @@ class Need:
     """True if the access must cover all names that begin with `name`."""
     instead: Need | None = None
     """Another permission that is enough as well."""
+
+    def __str__(self) -> str:
+        name = json.dumps(self.name, ensure_ascii=False)
+        about = f" on the whole prefix {name}" if self.below else f" on {name}" if self.name else ""
+        return f"'{self.resource}:{self.access.value}'{about}"
 
 
 class Facts(Protocol):

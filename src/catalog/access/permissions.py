@@ -16,6 +16,7 @@ from typing import Final
 
 from attrs import frozen
 
+from catalog.access.needs import Need
 from catalog.access.rules import Access, Rule
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
@@ -70,6 +71,20 @@ class Permissions:
         if PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.rule.access):
             grants[key] = grant
 
+    def missing(self, needs: Iterable[Need]) -> Need | None:
+        """Return the first permission that the holder lacks; `None`: the request is allowed."""
+        for need in needs:
+            usual = not need.below and self.allows(need.resource, need.access, need.name)
+            if not usual and not self.explain(need).allowed:
+                return need
+        return None
+
+    def explain(self, need: Need) -> Decision:
+        """Return the decision about one permission, with the rule that makes it."""
+        decide = self.decide_below if need.below else self.decide
+        decision = decide(need.resource, need.access, need.name)
+        return decision if decision.allowed or need.instead is None else self.explain(need.instead)
+
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
         """Return whether `decide` allows it; the answer is remembered, for long lists."""
         question = resource, wanted, name
@@ -90,6 +105,9 @@ class Permissions:
         """Decide about one name, or about a resource that has no names."""
         name = _folded(resource, name)
         grant = self._exact.get((resource, name)) or self._longest(resource, name)
+        return self._decided(resource, wanted, grant)
+
+    def _decided(self, resource: str, wanted: Access, grant: Grant | None) -> Decision:
         if grant is not None:
             access = grant.rule.access
         else:
@@ -99,7 +117,8 @@ class Permissions:
     def decide_below(self, resource: str, wanted: Access, prefix: str) -> Decision:
         """Decide about all names that begin with a prefix: none of them may be denied."""
         prefix = _folded(resource, prefix)
-        decision = self.decide(resource, wanted, prefix)
+        # A rule for exactly this name says nothing about longer names.
+        decision = self._decided(resource, wanted, self._longest(resource, prefix))
         if decision.allowed:
             for (kind, name), grant in chain(self._exact.items(), self._prefixes.items()):
                 below = kind == resource and name.startswith(prefix)
@@ -117,5 +136,5 @@ class Permissions:
 
 
 def _folded(resource: str, name: str) -> str:
-    """Return a name as it is compared: the catalog ignores the case of services' names."""
+    """Return a name as it is compared: in DNS, a service `WEB` is also found as `web`."""
     return name.lower() if resource == "service" else name

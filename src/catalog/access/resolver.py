@@ -8,7 +8,8 @@ only after it has caught up with the leader.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from math import inf
 from time import time
 from typing import Final, Protocol
 
@@ -22,13 +23,15 @@ from catalog.errors import NoLeader, TokenNotFound, Unavailable
 from catalog.requests import Ask, ResolveToken
 from catalog.server.replica import Replica
 from catalog.state.access import AccessTable
-from catalog.values.access import ResolvedToken, Token
+from catalog.values.access import ANONYMOUS, ResolvedToken, Token
 
 NOT_FOUND: Final = "ACL not found"
 CALLERS_MAX: Final = 10_000
 """Tokens whose permissions are remembered."""
 KNOWN_SECONDS: Final = 30.0
 """The cache TTL of tokens on client agents, as in Consul."""
+REFRESH_SECONDS: Final = 3.0
+"""Time limit for updating a known caller; after it the known permissions stay in use."""
 
 
 @frozen
@@ -62,8 +65,11 @@ def not_found(table: AccessTable) -> TokenNotFound:
 class Resolver(Protocol):
     """Finds callers by the secrets that they present."""
 
-    async def find(self, secret: str) -> Caller:
-        """Return a caller; raise `TokenNotFound` if there is no such token, or it has expired."""
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+        """Return a caller; raise `TokenNotFound` if there is no such token, or it has expired.
+
+        With `fresh`, try for `REFRESH_SECONDS` to get the latest policies.
+        """
 
     def watching(self, secret: str, ended: Callable[[], object]) -> AbstractContextManager[None]:
         """Call a function if the token ends while the context is open."""
@@ -80,10 +86,14 @@ class ReplicaResolver:
         self._known: tuple[AccessTable, int] | None = None
         """The table, and its index, from which the callers were made."""
 
-    async def find(self, secret: str) -> Caller:
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
         """See `Resolver.find`."""
+        if fresh:
+            with trio.move_on_after(REFRESH_SECONDS), suppress(quorum.QuorumError):
+                await self._replica.barrier()
         caller = self._find(secret)
-        if caller is None:
+        # A replica that is still replaying its log may have tokens that were deleted long ago.
+        if caller is None or (self._replica.age == inf and secret != ANONYMOUS.secret):
             try:
                 await self._replica.barrier()
             except quorum.QuorumError as error:
@@ -136,10 +146,10 @@ class RemoteResolver:
         self._callers: dict[str, tuple[float, Caller]] = {}
         """Cached callers with their expiry times."""
 
-    async def find(self, secret: str) -> Caller:
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
         """See `Resolver.find`."""
         until, caller = self._callers.get(secret, (0.0, None))
-        if caller is None or trio.current_time() >= until:
+        if caller is None or fresh or trio.current_time() >= until:
             caller = await self._fetch(secret, caller)
         if caller.expired:
             raise TokenNotFound(NOT_FOUND)
@@ -150,11 +160,12 @@ class RemoteResolver:
             acl_token=secret, valid_in=self._datacenter, datacenter=self._primary
         )
         try:
-            resolved = await self._ask(request)
+            with trio.fail_after(inf if known is None else REFRESH_SECONDS):
+                resolved = await self._ask(request)
         except TokenNotFound:
             self._callers.pop(secret, None)
             raise
-        except Unavailable:
+        except (Unavailable, trio.TooSlowError):
             if known is None:
                 raise
             caller = known

@@ -140,7 +140,7 @@ def _rules(word: str, value: Any, text: str) -> Iterator[Rule]:
         if not isinstance(block, dict):
             raise RulesError(f'{_place(text, word)}: write {word} "NAME" {{ policy = "read" }}')
         for name, settings in block.items():
-            if not name.startswith("__"):
+            if not name.startswith("__") or isinstance(settings, dict):  # not the parser's notes
                 place, access = _settings(settings, word, name, text)
                 yield Rule(resource, _access(access, word, place), name, word != resource)
 

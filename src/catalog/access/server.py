@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from time import time
@@ -15,11 +16,13 @@ from uuid import uuid4
 
 import trio
 
-from catalog.access.resolver import not_found, permissions_of
+import quorum
+from catalog.access.resolver import REFRESH_SECONDS, not_found, permissions_of
 from catalog.access.rules import NAMED, UNNAMED, Access
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied
 from catalog.requests import (
+    CALLER_ADDRESS,
     Authorize,
     Bootstrap,
     ChangeAccess,
@@ -37,6 +40,7 @@ from catalog.server.leader_task import repeat_while_leading
 from catalog.server.replica import Replica
 from catalog.values.access import (
     ANONYMOUS,
+    EVERYWHERE,
     AccessCommand,
     BootstrapAccess,
     DeleteToken,
@@ -88,19 +92,23 @@ class AccessServer:
         if reset is not None and self._reset is not None:
             await trio.to_thread.run_sync(self._reset.unlink)
         (created,) = self._replica.registry.tables.access.tokens(token.accessor)
+        source = CALLER_ADDRESS.get() or "this agent"
+        log.warning("access control was bootstrapped from %s: token %s", source, token.accessor)
         return created
 
     @answers(ResolveToken)
     async def resolve(self, request: ResolveToken) -> ResolvedToken:
         """Return a token with all its policies."""
-        table = self._replica.registry.tables.access
-        token = self._find(request)
-        if token is None:
+        # Without a leader, agents still need the permissions for requests that they answer alone.
+        with trio.move_on_after(REFRESH_SECONDS / 2), suppress(quorum.QuorumError):
             await self._replica.barrier()
-            token = self._find(request)
+        table, token = self._replica.registry.tables.access, self._find(request)
+        place = request.valid_in or self._datacenter
         if token is None or (token.expires is not None and token.expires <= time()):
             raise not_found(table)
-        return table.resolve(token, request.valid_in or self._datacenter)
+        if token.local and place not in (self._datacenter, EVERYWHERE):
+            raise not_found(table)
+        return table.resolve(token, place)
 
     def _find(self, request: ResolveToken) -> Token | None:
         table = self._replica.registry.tables.access
@@ -115,7 +123,9 @@ class AccessServer:
             if one.resource not in (*NAMED, *UNNAMED):
                 known = ", ".join(sorted((*NAMED, *UNNAMED)))
                 raise ValueError(f"{one.resource!r} is not a resource; there are: {known}")
-        resolved = await self.resolve(ResolveToken(request.accessor, acl_token=request.acl_token))
+        resolved = await self.resolve(
+            ResolveToken(request.accessor, request.valid_in, acl_token=request.acl_token)
+        )
         permissions = permissions_of(resolved, Access(DEFAULTS[self._config.default_policy]))
         decisions = [
             permissions.decide(one.resource, one.access, one.name) for one in request.questions

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from attrs import define
 
-from catalog.access.needs import READ, WRITE
-from catalog.access.permissions import Permissions
-from catalog.requests import Event, EventList, LocalCheck, Member, Reply
-from catalog.values.access import HIDDEN, ResolvedToken, Token
+from catalog.access.needs import READ, WRITE, Need
+from catalog.access.resolver import Caller
+from catalog.requests import Event, EventList, Keys, LocalCheck, Member, Reply, Request
+from catalog.values.access import ANONYMOUS, HIDDEN, ResolvedToken, Token
 from catalog.values.model import (
     Coordinate,
     Instance,
@@ -32,16 +32,16 @@ from catalog.values.unchecked import replaced
 
 @define
 class Filter:
-    """Removes what a caller may not read, and counts it."""
+    """Removes what a caller may not read from the result of one request."""
 
-    permissions: Permissions
+    caller: Caller
     node: str
     """The agent's own node."""
-    secret: str = ""
-    """The caller's own secret, which is shown."""
-    names: str = ""
-    """See `Needs.names`."""
-    hidden: int = 0
+    request: Request[Any]
+    report_only: bool = False
+    """Only set `hidden`. Secrets are hidden all the same."""
+    hidden: Need | None = None
+    """The first permission that was missing."""
 
     def apply(self, value: Any) -> Any:
         """Return a result as the caller may see it; `None` takes the place of a hidden value."""
@@ -51,21 +51,31 @@ class Filter:
         if kind is tuple:
             return self._tuple(value)
         if kind is dict:
-            return {name: one for name, one in value.items() if self._shows(self.names, name)}
+            return {
+                name: one
+                for name, one in value.items()
+                if self._shows(self.request.NEEDS.names, name)
+            }
         rule = RULES.get(kind)
         return value if rule is None else rule(self, value)
 
     def _reply(self, reply: Reply[Any]) -> Reply[Any]:
         value = self.apply(reply.value)
+        if isinstance(self.request, Keys) and self.request.separator:
+            start, separator = len(self.request.prefix), self.request.separator
+            cut = (key[:start] + "".join(key[start:].partition(separator)[:2]) for key in value)
+            value = tuple(dict.fromkeys(cut))
         if value is reply.value:
             return reply
-        return replaced(reply, value=value, filtered=self.hidden > 0)
+        # Anonymous callers must not learn that there is more.
+        told = not self.report_only and self.caller.token.accessor != ANONYMOUS.accessor
+        return replaced(reply, value=value, filtered=told and self.hidden is not None)
 
     def _tuple(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
-        if self.permissions.reads_all_instances and values and type(values[0]) in PLACED:
+        if self.caller.permissions.reads_all_instances and values and type(values[0]) in PLACED:
             return values
-        if self.names:
-            return tuple(name for name in values if self._shows(self.names, name))
+        if self.request.NEEDS.names:
+            return tuple(name for name in values if self._shows(self.request.NEEDS.names, name))
         found = (self.apply(one) for one in values if self._lists(one))
         return tuple(one for one in found if one is not None)
 
@@ -75,9 +85,10 @@ class Filter:
         return not nameless or self._shows("acl", "")
 
     def _shows(self, resource: str, name: str) -> bool:
-        shown = self.permissions.allows(resource, READ, name)
-        self.hidden += not shown
-        return shown
+        shown = self.caller.permissions.allows(resource, READ, name)
+        if not shown and self.hidden is None:
+            self.hidden = Need(resource, READ, name)
+        return shown or self.report_only
 
     def _view(self, view: View) -> View:
         instances = self._tuple(view.instances)
@@ -108,19 +119,19 @@ class Filter:
     def _query(self, query: PreparedQuery) -> PreparedQuery | None:
         if (query.name or query.is_template) and not self._shows("query", query.name):
             return None
-        return self._without_token(query)
-
-    def _without_token(self, query: PreparedQuery) -> PreparedQuery:
-        if query.token and not self.permissions.allows("acl", WRITE):
+        if query.token and not self.caller.permissions.allows("acl", WRITE):
             return replaced(query, token=HIDDEN)
         return query
 
     def _query_result(self, result: QueryResult) -> QueryResult:
-        query, instances = self._without_token(result.query), self._tuple(result.instances)
-        return replaced(result, query=query, instances=instances)
+        """Always hide the query's token: the permissions here are its own, not the sender's."""
+        query = replaced(result.query, token=HIDDEN if result.query.token else "")
+        return replaced(result, query=query, instances=self._tuple(result.instances))
 
     def _token(self, token: Token) -> Token:
-        shown = token.secret == self.secret or self.permissions.allows("acl", WRITE)
+        shown = token.secret == self.caller.token.secret or self.caller.permissions.allows(
+            "acl", WRITE
+        )
         return token if shown else replaced(token, secret=HIDDEN)
 
     def _resolved(self, resolved: ResolvedToken) -> ResolvedToken:

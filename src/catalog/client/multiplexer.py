@@ -14,7 +14,7 @@ from uuid import uuid4
 import trio
 from attrs import define, field
 
-from catalog.errors import CatalogError, Unavailable
+from catalog.errors import CatalogError, PermissionDenied, Unavailable
 from catalog.requests import Ask, Follow, FollowKeys, FollowMany, KeyNews, News
 from catalog.values.limits import DURATION_SECONDS_MAX
 from catalog.values.unchecked import replaced
@@ -71,6 +71,7 @@ class Pending:
     """When the server was known to have it."""
     result: News | KeyNews | None = None
     """`None` although `done` is set: the server was lost."""
+    denial: PermissionDenied | None = None
     done: trio.Event = field(factory=trio.Event)
 
 
@@ -104,6 +105,7 @@ class Session:
         self.ended = False
         self._error = "the client was closed"
         self._ask = ask
+        self._denial: PermissionDenied | None = None
         self._id = uuid4().hex
         self._numbers = count(1)
         self._pending: dict[Request, Pending] = {}
@@ -137,6 +139,8 @@ class Session:
                 if pending.accepted < inf:  # else `_exchange` cancels it, if it was sent
                     self._cancelled.append(pending.number)
                     self._bell.set()
+        if denial := pending.denial or (None if pending.result else self._denial):
+            raise type(denial)(str(denial))
         if pending.result is None:
             raise Unavailable(f"the server that has the subscriptions was lost: {self._error}")
         return pending.result
@@ -158,7 +162,9 @@ class Session:
                 self.ended = True
                 nursery.cancel_scope.cancel()
         except* CatalogError as group:
-            self._error = str(first_error(group))
+            error = first_error(group)
+            self._error = str(error)
+            self._denial = error if isinstance(error, PermissionDenied) else None
         finally:
             self.ended = True
             for pending in self._pending.values():
@@ -229,6 +235,11 @@ class Session:
             if (pending := self._by_number.get(number)) is not None:
                 self._remove(pending)
                 pending.result = replaced(news, age=news.age + now - arrived, held=inf)
+                pending.done.set()
+        for number, reason in answer.denied:
+            if (pending := self._by_number.get(number)) is not None:
+                self._remove(pending)
+                pending.denial = PermissionDenied(reason)
                 pending.done.set()
         return arrived - answer.age
 

@@ -25,7 +25,7 @@ import trio
 from catalog.client.background import background_task
 from catalog.client.cache import Cache, KeyCache
 from catalog.client.multiplexer import Transport
-from catalog.errors import CatalogError, OutOfStep
+from catalog.errors import CatalogError, OutOfStep, PermissionDenied
 from catalog.requests import Follow, FollowKeys, KeyNews, News
 from catalog.values.keys import KeyChange, KeyValue
 from catalog.values.limits import INTERVAL_SECONDS_MIN
@@ -72,6 +72,8 @@ class Following(ABC, Generic[V, C, N]):
         """True if the reader gets the whole state next."""
         self._bell = trio.Event()
         self._closed = False
+        self._denial: PermissionDenied | None = None
+        """Why the last request was denied. The reader gets this error instead of waiting."""
         self._alone = False
         """True if there is no background task, so that `anext` sends the requests."""
         self._random = random
@@ -123,6 +125,9 @@ class Following(ABC, Generic[V, C, N]):
                 return self._changes.popleft()
             if self._closed:
                 raise StopAsyncIteration
+            if (denial := self._denial) is not None:
+                self._denial = None
+                raise denial
             if self._alone:
                 await self._turn()
                 continue
@@ -148,12 +153,15 @@ class Following(ABC, Generic[V, C, N]):
         except CatalogError as error:
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
+            if isinstance(error, PermissionDenied):
+                self._denial = error
+                self._bell.set()
             self.connected = False
             await trio.sleep(next(self._pauses))
         else:
             if not self.connected:
                 self._pauses = pauses(*RETRY_SECONDS, self._random)
-            self.connected = True
+            self.connected, self._denial = True, None
         finally:
             self._request = None
 

@@ -37,22 +37,22 @@ class AccessConfig:
     """Access control settings; see docs/access-control.md."""
 
     enabled: bool = field(default=False, validator=instance_of(bool))
-    """Check the token of each request; the same on all agents of a cluster in the end."""
+    """Check the token of each request; set it on all agents, servers first."""
     default_policy: str = field(default="allow", validator=_check_default)
     """The decision when no rule matches: `allow` or `deny`. It never gives access to tokens and
     policies, nor to snapshots, which contain them."""
     report_only: bool = field(default=False, validator=instance_of(bool))
     """Log each request that would be denied, and carry it out. Tokens, policies and snapshots are
-    protected all the same."""
+    protected all the same. A reload applies this setting."""
     initial_management: str = _secret()
     """For servers: the secret of a token that may do everything. The leader creates it."""
     agent: str = _secret()
-    """The token for the agent's own work, see `catalog.requests.AgentToken`. Servers use
+    """The token for the agent's own work: its node, and removing services. Servers use
     `initial_management` if there is neither this nor `default`."""
     default: str = _secret()
     """The token of users of this agent's HTTP and DNS interfaces who present none."""
     dns: str = _secret()
-    """The token for DNS; before `default`."""
+    """The token for DNS queries; without it they use `default`."""
     agent_recovery: str = _secret()
     """A token that may change this agent, also while no server responds."""
     primary_datacenter: str = field(default="", validator=instance_of(str))
@@ -60,7 +60,7 @@ class AccessConfig:
     audit_log: Path | None = field(default=None, converter=_path)
     """A file to which each decision is written as a line of JSON; `None`: none."""
     audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))
-    """The size at which a new file is begun."""
+    """The size at which the audit log is rotated."""
     audit_log_files_max: int = field(default=10, validator=instance_of(int))
     """The number of older files that are kept."""
 

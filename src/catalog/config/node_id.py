@@ -39,7 +39,7 @@ def _stored(path: Path) -> str:
     except FileNotFoundError:
         text = str(uuid.uuid4())
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
+            path.parent.mkdir(0o700, parents=True, exist_ok=True)  # it will contain secrets
             write_durably(path, f"{text}\n".encode())
         except OSError as error:
             raise StartError(f"{path} cannot be written: {error.strerror}") from error

@@ -17,7 +17,7 @@ from attrs import evolve
 
 from catalog.errors import CatalogError, NotRegistered, PermissionDenied, ProtocolError, Refused
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
-from catalog.node.local import LocalState, Registration
+from catalog.node.local import NODE, LocalState, Registration
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import SAVE_SECONDS, Record
 from catalog.node.sync_interval import SyncInterval
@@ -222,11 +222,13 @@ class AntiEntropy:
         self.local.redefined.clear()
         return found
 
-    async def look(self, node: str, *, after: int | None, wait: float) -> Reply[NodeView | None]:
-        """Read a node from the catalog; see `Read`. An empty name means this node."""
+    async def look(
+        self, node: str, check_id: str, *, after: int | None, wait: float
+    ) -> Reply[NodeView | None]:
+        """Read a node (empty: this one) with the token of a check's service; see `Read`."""
         name = node or self.local.node.name
-        reply: Reply[NodeView | None] = await self._ask(AskedNode(name, after=after, wait=wait))
-        return reply
+        token = self.local.registrations[self.local.owner(check_id)].token
+        return await self._ask(AskedNode(name, after=after, wait=wait, acl_token=token))
 
     def _log_status(self, check_id: str) -> None:
         """Log the new status of a check with the output that explains it."""
@@ -374,6 +376,8 @@ class AntiEntropy:
             changes = difference(local, stored, changed, outputs=outputs)
             written = stored_after(local, stored or {}, changed)
             errors = await self._write(changes)
+            if stored is None and NODE in errors:  # without access to it, nothing is removed
+                errors |= dict.fromkeys(changed.keys() - local.registrations.keys(), errors[NODE])
         except BaseException:
             local.changed = changed | local.changed
             raise

@@ -91,7 +91,9 @@ class CheckRunner:
         after: int | None = None
         while True:
             try:
-                reply = await self._anti_entropy.look(check.node, after=after, wait=ALIAS_SECONDS)
+                reply = await self._anti_entropy.look(
+                    check.node, check_id, after=after, wait=ALIAS_SECONDS
+                )
             except CatalogError:
                 await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
                 continue

@@ -125,6 +125,8 @@ class Authorize(Request[tuple[Verdict, ...]]):
 
     questions: tuple[Question, ...] = field()
     accessor: str = field(default="", validator=check_optional_name)
+    valid_in: str = field(default="", validator=check_optional_name)
+    """See `ResolveToken.valid_in`."""
 
     @questions.validator
     def _check_questions(self, _: object, value: tuple[Question, ...]) -> None:

@@ -15,10 +15,13 @@ from catalog.values.limits import check_name
 from catalog.values.model import Role
 
 __all__ = [
+    "AgentDetails",
     "AgentInfo",
     "ChangeKeys",
     "ForceLeave",
     "Info",
+    "InspectAgent",
+    "InspectCluster",
     "JoinOthers",
     "KeyAction",
     "KeysReport",
@@ -107,6 +110,26 @@ class AgentInfo:
 @frozen
 class Info(Request[AgentInfo]):
     """Return a summary of the agent."""
+
+
+@frozen
+class AgentDetails:
+    """The result of `InspectAgent`."""
+
+    info: AgentInfo
+    member: Member
+
+
+@request(Answerer.AGENT, needs=on_agent(READ))
+@frozen
+class InspectAgent(Request[AgentDetails]):
+    """Describe the agent. Interfaces also send it before they show its log or statistics."""
+
+
+@request(Answerer.AGENT, any_datacenter=True, needs=need("operator", READ))
+@frozen
+class InspectCluster(Request[AgentInfo]):
+    """`Info` for operators. Interfaces send it before they describe machines, Raft or usage."""
 
 
 @request(Answerer.AGENT, repeatable=False, needs=on_agent(WRITE))

@@ -84,6 +84,9 @@ class Request(Generic[T_co]):
     """The secret of the sender's token; empty: the anonymous token. It is only encoded if it is
     given, so that log entries and agents of earlier versions know the other requests."""
 
+    forwarded_for: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
+    """For the audit log: each agent that has one appends its caller's address, after a space."""
+
     @property
     def patience(self) -> float:
         """Seconds for which the request may wait for a change before it is answered."""

@@ -8,7 +8,7 @@ Subscriptions send `Follow` or `FollowKeys` repeatedly.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, Generic
 
 from attrs import field, frozen
@@ -379,16 +379,11 @@ class FollowedNews:
     """See `Answer.age`; for the requests without a result."""
     held: float
     """See `News.held`."""
+    denied: tuple[tuple[int, str], ...] = ()
+    """The requests that the token does not permit, with the reasons. The others are answered."""
 
 
-def _needs_of_many(request: FollowMany, facts: Facts) -> Iterator[Need]:
-    for _, service in request.services:
-        yield from service.NEEDS.find(service, facts)
-    for _, prefix in request.prefixes:
-        yield from prefix.NEEDS.find(prefix, facts)
-
-
-@request(needs=Needs(_needs_of_many))
+@request(needs=FILTERED)
 @frozen
 class FollowMany(Request[FollowedNews]):
     """Send `Follow` and `FollowKeys` requests together, and wait for the results of any.

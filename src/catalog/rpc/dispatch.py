@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol, TypeVar
 
-from catalog.requests import Answerer, Handler, Lookup, Reply, Request
+from catalog.requests import CALLER_ADDRESS, Answerer, Handler, Lookup, Reply, Request
 from catalog.rpc.forward import Route
 from catalog.values.model import View
+from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
 
 T = TypeVar("T")
+
+PATH_CHARS_MAX = 200
+"""Length of `Request.forwarded_for`: five IPv6 addresses."""
 
 
 class Cache(Protocol):
@@ -27,6 +31,8 @@ class Dispatcher:
         self.handlers: Mapping[type[Request[Any]], Handler] = {}
         """For the requests that this agent answers by itself."""
         self.cache: Cache | None = None
+        self.audited = False
+        """True to fill in `Request.forwarded_for`."""
         self._datacenter = datacenter
         self._servers = servers
         """Reaches the servers of this data centre."""
@@ -42,6 +48,9 @@ class Dispatcher:
         """Return the result, which is `Packed` if another agent answered; see `Route.ask`."""
         if self.cache is not None and isinstance(request, Lookup) and request.max_age is not None:
             return await self.cache.lookup(request)
+        if self.audited and (address := CALLER_ADDRESS.get()):
+            path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
+            request = replaced(request, forwarded_for=path)
         if self.is_elsewhere(request):
             check_forwardable(request)
             return await self._wan.ask(request)

@@ -15,6 +15,7 @@ from catalog.state.snapshot import AccessImage
 from catalog.values.access import (
     ANONYMOUS,
     BUILT_IN,
+    EVERYWHERE,
     MANAGEMENT,
     AccessCommand,
     BootstrapAccess,
@@ -78,7 +79,7 @@ class AccessTable:
         for one in linking:
             linked = (self._policies[link] for link in one.policies if link in self._policies)
             for policy in (*linked, *(identity.policy for identity in one.identities)):
-                if not policy.datacenters or datacenter in policy.datacenters:
+                if not policy.datacenters or datacenter in (*policy.datacenters, EVERYWHERE):
                     policies[policy.name] = policy
         return ResolvedToken(token, tuple(policies.values()), roles)
 

@@ -58,7 +58,7 @@ def encode_chunk(chunk: RestoreChunk) -> bytes:
     """Return a part of a snapshot as a log entry, which does not have the sender's token."""
     if len(chunk.data) > SNAPSHOT_CHUNK_BYTES:
         raise ValueError(f"a piece has {SNAPSHOT_CHUNK_BYTES} bytes at most, not {len(chunk.data)}")
-    return CHUNK_MARK + dumps(replaced(chunk, acl_token=""))
+    return CHUNK_MARK + dumps(replaced(chunk, acl_token="", forwarded_for=""))
 
 
 @define

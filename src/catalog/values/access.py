@@ -24,6 +24,8 @@ from catalog.values.limits import (
 )
 from catalog.values.unchecked import replaced
 
+EVERYWHERE: Final = "*"
+"""Stands for all data centres in `ResolveToken.valid_in`."""
 HIDDEN: Final = "<hidden>"
 """Stands for a secret that the reader may not see; no token can have it as its secret."""
 NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
@@ -169,7 +171,7 @@ class Token:
     """IDs, like `policies`."""
     identities: tuple[Identity, ...] = field(default=(), converter=_identities)
     local: bool = field(default=False, validator=instance_of(bool))
-    """Stored for Consul's clients: each token is valid wherever its cluster is asked."""
+    """True if the token is only valid in the data centre that stores it."""
     expires: float | None = None
     """When the token becomes invalid, in seconds since the epoch; `None`: never."""
     created: float = 0.0

@@ -9,7 +9,7 @@ A query that waits for a change only waits for changes in its own data centre.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Final, TypeVar
 
@@ -30,7 +30,13 @@ TRY_SECONDS_MAX: Final = 2.0
 
 
 async def execute(
-    request: ExecuteQuery, *, here: Ask, anywhere: Ask, datacenter: str, random: Random
+    request: ExecuteQuery,
+    *,
+    here: Ask,
+    anywhere: Ask,
+    datacenter: str,
+    random: Random,
+    token_of: Callable[[str], str] = lambda _query: "",
 ) -> Reply[QueryResult | None]:
     """Execute a prepared query.
 
@@ -40,6 +46,7 @@ async def execute(
         anywhere: sends requests to the data centre that they name.
         datacenter: the name of this data centre.
         random: shuffles the instances unless they are sorted by distance.
+        token_of: returns the token of the query with an ID, which results do not contain.
 
     """
     reply: Reply[QueryResult | None] = await here(request)
@@ -53,7 +60,7 @@ async def execute(
             result.query.service,
             consistency=request.consistency,
             max_stale=request.max_stale,
-            acl_token=request.acl_token,
+            acl_token=token_of(result.query.id) or request.acl_token,
         )
         for tried, name in enumerate(candidates(failover, known, datacenter), 1):
             result = evolve(result, failovers=tried)

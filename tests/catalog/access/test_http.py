@@ -261,7 +261,11 @@ async def test_registering_in_the_catalog_needs_the_service_and_the_node(root, w
 async def test_the_agents_own_tokens_can_be_set(root, web):
     """The default one then serves callers without a token."""
     for name in ("default", "agent", "agent_recovery", "replication", "dns"):
-        assert (await root.put(f"agent/token/{name}", json={"Token": "root"})).status_code == 200
+        assert (
+            await root.put(
+                f"agent/token/{name}", json={"Token": "root" if kind == "default" else kind}
+            )
+        ).status_code == 200
     assert (await root.put("agent/token/x", json={"Token": ""})).status_code == 404
 
     assert (await web.get("acl/tokens")).status_code == 200
@@ -283,3 +287,35 @@ async def test_the_first_token_is_created_by_anyone_and_once(web):
     again = await web.put("acl/bootstrap")
     assert again.status_code == 403
     assert "Permission denied: ACL bootstrap no longer allowed (reset index: " in again.text
+
+
+async def test_the_most_specific_intention_decides(root, web):
+    """Without one the default policy does, and without permission there is no answer."""
+    path = "connect/intentions/{}?source={}&destination={}".format
+    await put(root, path("exact", "*", "db"), Action="allow")
+    await put(root, path("exact", "web", "db"), Action="deny")
+    for *pair, allowed in (("web", "db", False), ("api", "db", True), ("api", "mail", False)):
+        assert {"Allowed": allowed} == (await root.get(path("check", *pair))).json()
+    assert 403 == (await web.get(path("check", "web", "db"))).status_code
+    matched = (await root.get("connect/intentions/match?by=source&name=web")).json()
+    assert ["deny", "allow"] == [one["Action"] for one in matched["web"]]
+    await root.delete(path("exact", "web", "db"))
+    assert 404 == (await root.get(path("exact", "web", "db"))).status_code
+
+
+async def test_a_token_keeps_its_policies_for_other_data_centres(root):
+    """Clients write back what they have read. Lists show the same hash as single reads."""
+    policy = await put(root, "acl/policy", Name="far", Rules='acl = "read"', Datacenters=["dc2"])
+    token = await put(root, "acl/token", Policies=[{"Name": "far"}])
+    assert ["far"] == [one["Name"] for one in token["Policies"]]
+    assert 403 == (await root.get("acl/tokens", params={"token": token["SecretID"]})).status_code
+    assert policy["Hash"] in (await root.get("acl/policies")).text
+
+
+async def test_a_service_and_its_check_need_no_permission_for_the_node(root, agent, make_token):
+    """The check belongs to a service that the same request adds."""
+    node = {"Node": "far", "Address": "10.0.0.9"}
+    await put(root, "catalog/register", **node)
+    secret = await make_token(agent, {"service": {"web": {"policy": "write"}}})
+    parts = {"Service": {"Service": "web"}, "Check": {"CheckID": "up", "ServiceID": "web"}}
+    await put(root, f"catalog/register?token={secret}", **node, **parts)

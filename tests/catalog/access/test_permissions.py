@@ -42,6 +42,12 @@ def test_a_decision_about_a_prefix_covers_every_rule_below_it():
     assert not allowed.decide_below("key", Access.WRITE, "a/").allowed
 
 
+def test_a_rule_for_one_name_does_not_cover_longer_names():
+    """Write access to the key "a" must not delete the tree "a"."""
+    allowed = permissions(Rule("key", Access.WRITE, "a"))
+    assert not allowed.decide_below("key", Access.WRITE, "a").allowed
+
+
 def test_a_decision_names_its_rule_and_policy():
     """This lets operators find out why a request was denied."""
     decision = permissions(Rule("key", Access.READ, "a", prefix=True)).decide(

@@ -60,3 +60,10 @@ def test_a_mistake_is_rejected_with_its_line(text, message):
     """A rule that was silently dropped would allow or deny something else than was meant."""
     with pytest.raises(RulesError, match=message):
         parse_rules(text)
+
+
+@pytest.mark.parametrize("name", ["__private", 'a"b', "a\\b", "ä/ b", "a#b"])
+def test_no_name_is_dropped_or_changed(name):
+    """A lost rule that denies would grant access."""
+    rule = Rule("key", Access.DENY, name)
+    assert (rule,) == parse_rules(str(rule))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -12,7 +14,7 @@ import attrs
 
 import catalog
 from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.exit_status import FAILED, Failure
+from catalog.interfaces.cli.exit_status import FAILED, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.requests import (
     Access,
@@ -28,6 +30,8 @@ from catalog.requests import (
     Tokens,
 )
 from catalog.values.access import (
+    ANONYMOUS,
+    HIDDEN,
     AccessCommand,
     DeletePolicy,
     DeleteRole,
@@ -47,18 +51,36 @@ __all__ = ["run"]
 
 
 def run(options: argparse.Namespace) -> None:
-    """Do what `options.verb` names."""
-    ask(VERBS[options.verb], options)
+    """Run the subcommand."""
+    output: Path | None = getattr(options, "output", None)
+    if output is None:
+        ask(VERBS[options.verb], options)
+        return
+    try:
+        output.touch(0o600, exist_ok=False)  # first, so that the secret cannot get lost
+    except OSError as error:
+        raise Failure(f"acl {options.verb}: {sentence(error)}; no token was created") from None
+    try:
+        ask(VERBS[options.verb], options)
+    except Failure:
+        output.unlink()
+        raise
 
 
 async def _bootstrap(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    _show_token(await client.ask(Bootstrap()), options)
+    try:
+        _show_token(await client.ask(Bootstrap()), options)
+    except catalog.PermissionDenied as error:
+        raise Failure(
+            f"acl bootstrap: {error}. If all management tokens are lost, write this index into the "
+            f"file acl-bootstrap-reset in the leader's data directory, and repeat the command"
+        ) from None
 
 
 async def _tokens(client: catalog.Catalog, options: argparse.Namespace) -> None:
     found = (await client.ask(Tokens())).value
     if options.json:
-        print_json([attrs.asdict(one) for one in found])
+        print_json([attrs.asdict(replaced(one, secret=HIDDEN)) for one in found])
         return
     names = {one.id: one.name for one in (await client.ask(Policies())).value}
     names |= {one.id: f"role {one.name}" for one in (await client.ask(Roles())).value}
@@ -94,12 +116,28 @@ async def _create(client: catalog.Catalog, options: argparse.Namespace) -> None:
     _show_token(new, options)
 
 
+async def _update(client: catalog.Catalog, options: argparse.Namespace) -> None:
+    accessor = ANONYMOUS.accessor if options.accessor == "anonymous" else options.accessor
+    old = (await client.ask(ResolveToken(accessor))).token
+    new = attrs.evolve(
+        old,
+        description=options.description or old.description,
+        policies=options.policy,
+        roles=options.role,
+        identities=_identities(options),
+    )
+    await _change(client, SetToken(new, cas=old.modify_index or None))
+
+
 def _identities(options: argparse.Namespace) -> tuple[Identity, ...]:
     services = (Identity("service", name) for name in options.service)
     return (*services, *(Identity("node", name) for name in options.node))
 
 
 def _show_token(token: Token, options: argparse.Namespace) -> None:
+    if options.output is not None:
+        options.output.write_text(f"{token.secret}\n", encoding="utf-8")
+        token = replaced(token, secret=f"(in {options.output})")
     if options.json:
         print_json(attrs.asdict(token))
     else:
@@ -164,7 +202,8 @@ async def _delete_role(client: catalog.Catalog, options: argparse.Namespace) -> 
 
 
 async def _set_agent_token(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    await client.ask(SetAgentToken(AgentToken(options.purpose), options.secret))
+    secret = sys.stdin.readline().strip() if options.secret == "-" else options.secret  # noqa: S105
+    await client.ask(SetAgentToken(AgentToken(options.purpose), secret))
 
 
 async def _explain(client: catalog.Catalog, options: argparse.Namespace) -> None:
@@ -189,6 +228,7 @@ def _show_rules(resolved: ResolvedToken, options: argparse.Namespace) -> None:
     else:
         say(f"token {resolved.token.accessor} {resolved.token.description}".rstrip())
         print_table(("rule", "policy"), rows)
+        say("Where no rule matches, the agents' default_policy decides.")
 
 
 async def _change(client: catalog.Catalog, command: AccessCommand) -> None:
@@ -201,6 +241,7 @@ VERBS: dict[str, Callable[[catalog.Catalog, argparse.Namespace], Awaitable[Any]]
     "bootstrap": _bootstrap,
     "tokens": _tokens,
     "create": _create,
+    "update": _update,
     "delete": _delete,
     "policies": _policies,
     "set-policy": _set_policy,

@@ -21,7 +21,7 @@ def add_commands(commands: Any) -> None:
         add_command(
             commands,
             "acl",
-            "show and change who may do what",
+            "manage access control: tokens, policies and roles",
             epilog="""\
 examples:
   catalog acl bootstrap                         create the first token
@@ -31,11 +31,18 @@ examples:
 """,
         )
     )
-    add_command(verbs, "bootstrap", "create the first token, which may do everything")
+    bootstrap = add_command(verbs, "bootstrap", "create the first token, which may do everything")
     add_command(verbs, "tokens", "list all tokens, without their secrets")
     create = add_command(verbs, "create", "create a token and print its secret")
-    _add_grants(create)
-    create.add_argument("--role", action="append", default=[], metavar="NAME")
+    update = add_command(verbs, "update", "replace the policies, roles and identities of a token")
+    update.add_argument("accessor", metavar="ACCESSOR", help="its accessor ID, or 'anonymous'")
+    for verb in (create, update):
+        _add_grants(verb)
+        verb.add_argument("--role", action="append", default=[], metavar="NAME", help="add a role")
+    for verb in (bootstrap, create):
+        verb.add_argument(
+            "--output", type=Path, metavar="FILE", help="write the secret to this new, private file"
+        )
     create.add_argument("--ttl", type=_ttl, metavar="S", help="seconds after which it expires")
     add_command(verbs, "delete", "delete a token").add_argument("accessor", metavar="ACCESSOR")
     policies = add_command(verbs, "policies", "list all policies, or print the rules of one")
@@ -53,7 +60,9 @@ examples:
         verb.add_argument("name", metavar="NAME")
     own = add_command(verbs, "agent-token", "give the agent a token for its own work")
     own.add_argument("purpose", choices=PURPOSES, metavar="PURPOSE", help=", ".join(PURPOSES))
-    own.add_argument("secret", metavar="SECRET", help="that of the token; an empty text: none")
+    own.add_argument(
+        "secret", metavar="SECRET", help="'-' reads it from standard input; '' removes it"
+    )
     explain = add_command(
         verbs, "explain", "show the rules of a token, or which of them allows or denies an access"
     )
@@ -61,7 +70,7 @@ examples:
     explain.add_argument("access", choices=ACCESS, metavar="ACCESS", nargs="?", default="read")
     explain.add_argument("name", metavar="NAME", nargs="?", default="")
     explain.add_argument(
-        "--accessor", default="", metavar="ID", help="another token than the one that is used"
+        "--accessor", default="", metavar="ID", help="explain this token instead of your own"
     )
     for verb in verbs.choices.values():
         add_asking(verb)
@@ -69,9 +78,9 @@ examples:
 
 def _add_grants(parser: argparse.ArgumentParser) -> None:
     for name, what in (
-        ("policy", "a policy that it has"),
-        ("service", "a service that it may register"),
-        ("node", "an agent that it is for"),
+        ("policy", "add a policy"),
+        ("service", "add a service identity: register NAME, read all services and nodes"),
+        ("node", "add a node identity, for the agent NAME"),
     ):
         parser.add_argument(f"--{name}", action="append", default=[], metavar="NAME", help=what)
     parser.add_argument("--description", default="", metavar="TEXT")

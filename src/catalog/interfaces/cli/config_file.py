@@ -61,7 +61,7 @@ CONSUL_NAMES: Final = {
     "cert_file": "tls_cert",
     "key_file": "tls_key",
 }
-RELOADED: Final = ("log_level", "services")
+RELOADED: Final = ("log_level", "services", "service_tokens")
 """The settings that a reload applies."""
 
 
@@ -72,6 +72,8 @@ class Settings:
     config: AgentConfig
     services: tuple[Service, ...] = ()
     """To register when the agent starts."""
+    service_tokens: Mapping[str, str] = field(factory=dict, kw_only=True, repr=False, hash=False)
+    """The `token` of each `[[service]]` that has one, by service ID."""
     log_level: str = field(default="info")
     """`debug`, `info`, `warning` or `error`."""
     log_json: bool = False
@@ -120,7 +122,9 @@ class Settings:
         return (*names, *own)
 
 
-OWN: Final = tuple(one.name for one in fields(Settings) if one.name not in ("config", "services"))
+OWN: Final = tuple(
+    one.name for one in fields(Settings) if one.name not in ("config", "services", "service_tokens")
+)
 """The names in the file that are not fields of `AgentConfig`."""
 TOP_LEVEL: Final = {*OWN, "service", *(one.name for one in fields(AgentConfig))}
 
@@ -166,7 +170,12 @@ def parse_settings(text: str) -> Settings:
         if name in table:
             table[name] = _changed(usual, table[name], f"[{name}]")
     rest = {name: table.pop(name) for name in OWN if name in table}
-    services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
+    tables = _tables(table.pop("service", []), "service")
+    tokens = [str(one.pop("token", "")) for one in tables]
+    services = tuple(map(_service, tables))
+    rest["service_tokens"] = {
+        one.id: token for one, token in zip(services, tokens, strict=True) if token
+    }
     config = _made(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
     settings: Settings = _made(Settings, {"config": config, "services": services, **rest}, FILE)
     return settings

@@ -15,7 +15,7 @@ from attrs import define, evolve, field
 
 import catalog
 from catalog.interfaces.cli.arguments import parse, version_line
-from catalog.interfaces.cli.config_file import RELOADED, Settings, load_settings
+from catalog.interfaces.cli.config_file import Settings, load_settings
 from catalog.interfaces.cli.exit_status import (
     DONE,
     FAILED,
@@ -27,7 +27,7 @@ from catalog.interfaces.cli.exit_status import (
 from catalog.interfaces.cli.interfaces import Interfaces
 from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming, tune_collector
-from catalog.interfaces.cli.reload import apply, register
+from catalog.interfaces.cli.reload import Configured
 from catalog.interfaces.dns.settings import DnsSettings
 from quorum.errors import QuorumError
 from quorumkit.errors import first_error
@@ -89,14 +89,14 @@ class Run:
     path: Path | None
     """Where the settings are from, if from a file."""
     interfaces: Interfaces
-    _agent: catalog.Agent | None = None
-    """Once it is open."""
+    _configured: Configured | None = None
+    """`None` until the agent has started."""
     _stop: trio.Event = field(factory=trio.Event)
 
     @property
     def opened(self) -> bool:
         """Whether the agent was open, if only for a moment."""
-        return self._agent is not None
+        return self._configured is not None
 
     async def serve(self) -> None:
         """Run until a signal, then leave or stop; a second signal ends it at once."""
@@ -110,13 +110,13 @@ class Run:
 
     async def _stay(self, agent: catalog.Agent) -> None:
         config = self.settings.config
-        self._agent = agent
+        self._configured = Configured(agent, self.settings)
         what = "leaves the cluster" if config.leaves else "stops it"
         log.info("%s listens on %s; SIGTERM or Ctrl-C %s", agent.name, agent.address, what)
         agent.reloader = None if self.path is None else self._reload
         async with trio.open_nursery() as nursery:
             await self.interfaces.start(agent, config, nursery)
-            nursery.start_soon(register, agent, self.settings)
+            nursery.start_soon(self._configured.run)
             nursery.start_soon(keep_trimming)
             nursery.start_soon(self._wait_left, agent)
             await self._stop.wait()
@@ -137,12 +137,9 @@ class Run:
 
     async def _reload(self) -> tuple[str, ...]:
         assert self.path is not None
-        if self._agent is None:
+        if self._configured is None:
             raise ValueError("the agent is still starting; try again in a moment")
-        new = load_settings(self.path)
-        lines = await apply(self._agent, self.settings, new)
-        self.settings = evolve(self.settings, **{name: getattr(new, name) for name in RELOADED})
-        return lines
+        return await self._configured.apply(load_settings(self.path))
 
     async def _handle_signals(
         self, signals: AsyncIterator[int], everything: trio.CancelScope

@@ -63,11 +63,10 @@ def role_json(one: Role, names: dict[str, str]) -> Json:
 def policy_json(one: Policy, *, rules: bool = True) -> Json:
     """Return a policy, with or without its rules."""
     body: Json = {"ID": one.id, "Name": one.name, "Description": one.description}
-    if rules:
-        body["Rules"] = one.text
+    body["Rules"] = one.text
     if one.datacenters:
         body["Datacenters"] = list(one.datacenters)
-    return _stored(body, one)
+    return {name: value for name, value in _stored(body, one).items() if rules or name != "Rules"}
 
 
 def _stored(body: Json, one: Token | Role | Policy) -> Json:

@@ -36,6 +36,7 @@ from catalog.requests import (
     Tokens,
 )
 from catalog.values.access import (
+    EVERYWHERE,
     AccessCommand,
     DeletePolicy,
     DeleteRole,
@@ -81,8 +82,11 @@ AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
 
 async def bootstrap(call: Call) -> Response:
     """Create the first token."""
-    created = await call.ask(Bootstrap((await read_fields(call.request)).text("BootstrapSecret")))
-    resolved = await call.ask(ResolveToken(acl_token=created.secret))
+    secret = (await read_fields(call.request)).text("BootstrapSecret")
+    created = await call.ask(Bootstrap(secret and _uuid(secret, "BootstrapSecret")))
+    resolved = await call.site.catalog.ask(
+        ResolveToken(acl_token=created.secret, datacenter=call.datacenter)
+    )
     return call.json(_resolved_json(resolved))
 
 
@@ -114,12 +118,12 @@ def _has(one: Token, kind: str, wanted: str) -> bool:
 
 async def self_(call: Call) -> Response:
     """Return the token with which the request is made."""
-    return call.json(_resolved_json(await call.ask(ResolveToken())))
+    return call.json(_resolved_json(await call.ask(ResolveToken(valid_in=EVERYWHERE))))
 
 
 async def token(call: Call) -> Response:
     """Return a token; `?expanded`: with the rules of all its policies."""
-    resolved = await call.ask(ResolveToken(id_of(call)))
+    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
     body = _resolved_json(resolved)
     if call.has("expanded"):
         body |= {
@@ -157,9 +161,12 @@ async def update_token(call: Call) -> Response:
 
 async def clone(call: Call) -> Response:
     """Create a token with the links of another one."""
-    old = (await call.ask(ResolveToken(id_of(call)))).token
+    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
+    old, existing = resolved.token, _names(resolved)
     new = evolve(
         old,
+        policies=[one for one in old.policies if one in existing],
+        roles=[one for one in old.roles if one in existing],
         accessor=str(uuid.uuid4()),
         secret=str(uuid.uuid4()),
         description=(await read_fields(call.request)).text("Description"),
@@ -170,7 +177,7 @@ async def clone(call: Call) -> Response:
 
 async def _set_token(call: Call, new: Token, *, cas: int | None = None) -> Response:
     await change(call, SetToken(new, cas=cas))
-    return call.json(_resolved_json(await call.ask(ResolveToken(new.accessor))))
+    return call.json(_resolved_json(await call.ask(ResolveToken(new.accessor, EVERYWHERE))))
 
 
 def _linked(one: Token, fields: Fields) -> Token:

@@ -22,6 +22,7 @@ from catalog.requests import (
     ForceLeave,
     ForceLeaveWan,
     Info,
+    InspectAgent,
     JoinOthers,
     JoinWan,
     Leave,
@@ -102,10 +103,8 @@ def _member(one: Member) -> dict[str, Any]:
 
 async def self_(call: Call) -> Response:
     """Return the agent's settings, its statistics, and itself as a member."""
-    info = await call.ask(Info())
-    me = next((one for one in await call.ask(Members()) if one.name == info.name), None)
-    if me is None:
-        raise HttpError(500, "gossip does not list this agent yet; try again")
+    details = await call.ask(InspectAgent())
+    info, me = details.info, details.member
     address = f"tcp://{info.address}"
     return call.json(
         {
@@ -198,7 +197,7 @@ async def metrics(call: Call) -> Response:
             return Response(await call.ask(Metrics()), media_type=PROMETHEUS)
         except ValueError as error:  # the extra is not installed: Consul's response when disabled
             return empty(headers={"X-Consul-Reason": str(error)})
-    info = await call.ask(Info())
+    info = (await call.ask(InspectAgent())).info
     numbers = {
         "members": info.members,
         "services": info.services,

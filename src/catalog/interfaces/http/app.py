@@ -22,6 +22,7 @@ from catalog.interfaces.http import (
     event,
     health,
     host,
+    intentions,
     keyring,
     kv,
     monitor,
@@ -158,6 +159,14 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "acl/replication": {"GET": acl_tokens.replication},
     "acl/{rest:path}": dict.fromkeys(("GET", "PUT", "POST", "DELETE"), acl_tokens.login),
     "agent/token/{kind}": {"PUT": acl_tokens.set_agent_token},
+    "connect/intentions": {"GET": intentions.listing},
+    "connect/intentions/exact": {
+        "GET": intentions.get,
+        "PUT": intentions.put,
+        "DELETE": intentions.delete,
+    },
+    "connect/intentions/match": {"GET": intentions.match},
+    "connect/intentions/check": {"GET": intentions.check},
     "internal/acl/authorize": {"POST": acl_tokens.authorize},
     # Features that do not exist here.
     "agent/connect/{rest:path}": dict.fromkeys(("GET", "POST"), disabled.connect),

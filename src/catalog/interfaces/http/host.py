@@ -11,12 +11,14 @@ from typing import Any
 from starlette.responses import Response
 
 from catalog.interfaces.http.endpoint import Call
+from catalog.requests import InspectCluster
 
 __all__ = ["host"]
 
 
 async def host(call: Call) -> Response:
     """Return the memory, the processors, the system and the disk of the agent's machine."""
+    await call.ask(InspectCluster())
     return call.json(
         {
             "Memory": _memory(),

@@ -17,6 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
+from catalog.requests import InspectAgent
 
 __all__ = ["monitor"]
 
@@ -38,6 +39,7 @@ async def monitor(call: Call) -> Response:
     name = call.text("loglevel").lower() or "info"
     if name not in LEVELS:
         raise HttpError(400, f"Unknown log level: {name[:20]!r}; one of {', '.join(LEVELS)}")
+    await call.ask(InspectAgent())
     return Tail(LEVELS[name], as_json=call.has("logjson"))
 
 

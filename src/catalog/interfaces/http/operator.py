@@ -19,6 +19,7 @@ from catalog.requests import (
     Consistency,
     Health,
     HealthReport,
+    InspectCluster,
     Nodes,
     Peers,
     RemovePeer,
@@ -56,6 +57,7 @@ SERVERS: Final = "consul"
 async def raft_configuration(call: Call) -> Response:
     """Return the servers in Raft's configuration."""
     consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
+    await call.ask(InspectCluster())
     report = await call.ask(Peers(consistency))
     servers = [
         {
@@ -185,6 +187,7 @@ def _state(report: HealthReport) -> dict[str, Any]:
 
 async def usage(call: Call) -> Response:
     """Return the numbers of nodes, services and instances."""
+    await call.ask(InspectCluster())
     views, headers = await read(call, Nodes())
     found = [one.service for view in views for one in view.instances]
     native = [one for one in found if '"Native":true' in one.extensions.get("Connect", "")]

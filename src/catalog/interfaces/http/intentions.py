@@ -1,0 +1,116 @@
+"""Intentions, `/v1/connect/intentions`: a list that says which service may call which.
+
+There is no service mesh that enforces them: a service or proxy asks `check`. Each intention is the
+key `intentions/DESTINATION/SOURCE`, so the rules for keys protect it.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+from urllib.parse import quote, unquote
+
+from starlette.responses import Response
+
+from catalog.interfaces.http.bodies import Fields, read_fields
+from catalog.interfaces.http.endpoint import Call
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.registry import read, respond_list, write
+from catalog.interfaces.http.to_json import Json
+from catalog.requests import Get, Items
+from catalog.values.commands import DeleteKey, PutKey
+from catalog.values.model import KeyValue
+
+__all__ = ["check", "delete", "get", "listing", "match", "put"]
+
+PREFIX: Final = "intentions/"
+ANY: Final = "*"
+PRECEDENCE: Final = {(False, False): 9, (False, True): 8, (True, False): 6, (True, True): 5}
+"""Consul's numbers, by whether the destination and the source are `ANY`; the highest decides."""
+FIELDS: Final = dict.fromkeys(("SourceName", "DestinationName", "Action", "Description"), str)
+
+
+async def put(call: Call) -> Response:
+    """Create or replace an intention."""
+    value = json.dumps(_content(await read_fields(call.request))).encode()
+    return call.json(await write(call, PutKey(_key(*_pair(call)), value)))
+
+
+async def get(call: Call) -> Response:
+    """Return the intention with exactly this source and destination."""
+    found, headers = await read(call, Get(_key(*_pair(call))))
+    if found is None:
+        raise HttpError(404, "Intention not found")
+    return call.json(_json(found), headers=headers)
+
+
+async def delete(call: Call) -> Response:
+    """Delete an intention."""
+    return call.json(await write(call, DeleteKey(_key(*_pair(call)))))
+
+
+async def listing(call: Call) -> Response:
+    """Return all intentions, the most specific first."""
+    return await respond_list(call, Items(PREFIX), _sorted, FIELDS)
+
+
+async def match(call: Call) -> Response:
+    """Return the intentions that apply to each `name`, as a source or as a destination."""
+    if call.text("by") not in ("source", "destination"):
+        raise HttpError(400, "by must be source or destination")
+    found, headers = await read(call, Items(PREFIX))
+    field, every = f"{call.text('by').title()}Name", _sorted(found)
+    body = {name: [x for x in every if x[field] in (name, ANY)] for name in call.texts("name")}
+    return call.json(body, headers=headers)
+
+
+async def check(call: Call) -> Response:
+    """Return whether the source may call the destination; without an intention, the default."""
+    destination, source = _pair(call)
+    for pair in ((destination, source), (destination, ANY), (ANY, source), (ANY, ANY)):
+        # `Get` fails without permission. A list would silently omit an intention that denies.
+        if found := (await call.ask(Get(_key(*pair)))).value:
+            return call.json({"Allowed": _json(found)["Action"] == "allow"})
+    return call.json({"Allowed": call.site.default_policy == "allow"})
+
+
+def _pair(call: Call) -> tuple[str, str]:
+    if not (call.text("source") and call.text("destination")):
+        raise HttpError(400, "the parameters source and destination are required")
+    return call.text("destination"), call.text("source")
+
+
+def _key(destination: str, source: str) -> str:
+    return f"{PREFIX}{quote(destination, safe=ANY)}/{quote(source, safe=ANY)}"
+
+
+def _content(fields: Fields) -> Json:
+    action = fields.text("Action")
+    if action not in ("allow", "deny") or fields.objects("Permissions"):
+        raise HttpError(400, "Action must be allow or deny; Permissions are not supported")
+    return {
+        "Action": action,
+        "Description": fields.text("Description"),
+        "Meta": fields.pairs("Meta"),
+    }
+
+
+def _json(entry: KeyValue) -> Json:
+    destination, _, source = map(unquote, entry.key.removeprefix(PREFIX).partition("/"))
+    try:
+        content = _content(Fields.of(json.loads(entry.value), entry.key))
+    except (ValueError, RecursionError, HttpError):
+        content = {"Action": "deny", "Description": f"the key {entry.key} is invalid", "Meta": {}}
+    return {
+        "SourceName": source,
+        "DestinationName": destination,
+        "SourceType": "consul",
+        **content,
+        "Precedence": PRECEDENCE[destination == ANY, source == ANY],
+        "CreateIndex": entry.create_index,
+        "ModifyIndex": entry.modify_index,
+    }
+
+
+def _sorted(entries: tuple[KeyValue, ...]) -> list[Json]:
+    return sorted(map(_json, entries), key=lambda one: -one["Precedence"])
