@@ -263,7 +263,7 @@ async def test_the_agents_own_tokens_can_be_set(root, web):
     for name in ("default", "agent", "agent_recovery", "replication", "dns"):
         assert (
             await root.put(
-                f"agent/token/{name}", json={"Token": "root" if kind == "default" else kind}
+                f"agent/token/{name}", json={"Token": "root" if name == "default" else name}
             )
         ).status_code == 200
     assert (await root.put("agent/token/x", json={"Token": ""})).status_code == 404

@@ -57,14 +57,14 @@ async def policies(call: Call) -> Response:
 
 async def policy(call: Call) -> Response:
     """Return a policy by its ID or name."""
-    return call.json(policy_json(await _policy(call, _id_or_name(call))))
+    return await _policy(call, _id_or_name(call))
 
 
-async def _policy(call: Call, wanted: str) -> Policy:
-    found = (await call.ask(Policies(wanted))).value
+async def _policy(call: Call, wanted: str) -> Response:
+    found, headers = await read(call, Policies(wanted))
     if not found:
         raise HttpError(404, f"Requested policy does not exist: {wanted}")
-    return found[0]
+    return call.json(policy_json(found[0]), headers=headers)
 
 
 async def create_policy(call: Call) -> Response:
@@ -77,8 +77,8 @@ async def create_policy(call: Call) -> Response:
 
 async def update_policy(call: Call) -> Response:
     """Replace a policy."""
-    fields, old = await read_fields(call.request), await _policy(call, id_of(call))
-    return await _set_policy(call, old.id, fields)
+    await _policy(call, id_of(call))  # it must exist
+    return await _set_policy(call, id_of(call), await read_fields(call.request))
 
 
 async def _set_policy(
@@ -95,7 +95,7 @@ async def _set_policy(
 
     new = await trio.to_thread.run_sync(parse)  # long rules take half a second
     await change(call, SetPolicy(new, cas=cas))
-    return call.json(policy_json(await _policy(call, new.id)))
+    return await _policy(call, new.id)
 
 
 async def delete_policy(call: Call) -> Response:
@@ -116,15 +116,15 @@ async def roles(call: Call) -> Response:
 
 async def role(call: Call) -> Response:
     """Return a role by its ID or name."""
-    return call.json(await _role_json(call, _id_or_name(call)))
+    return await _role(call, _id_or_name(call))
 
 
-async def _role_json(call: Call, wanted: str) -> dict[str, object]:
-    found = (await call.ask(Roles(wanted))).value
+async def _role(call: Call, wanted: str) -> Response:
+    found, headers = await read(call, Roles(wanted))
     if not found:
         raise HttpError(404, f"Requested role does not exist: {wanted}")
     names = {one.id: one.name for one in (await call.ask(Policies())).value}
-    return role_json(found[0], names)
+    return call.json(role_json(found[0], names), headers=headers)
 
 
 async def create_role(call: Call) -> Response:
@@ -135,7 +135,7 @@ async def create_role(call: Call) -> Response:
 async def update_role(call: Call) -> Response:
     """Replace a role."""
     role_id = id_of(call)
-    await _role_json(call, role_id)  # it must exist
+    await _role(call, role_id)  # it must exist
     return await _set_role(call, role_id)
 
 
@@ -149,7 +149,7 @@ async def _set_role(call: Call, role_id: str, *, cas: int | None = None) -> Resp
         identities_of(fields),
     )
     await change(call, SetRole(new, cas=cas))
-    return call.json(await _role_json(call, new.id))
+    return await _role(call, new.id)
 
 
 async def delete_role(call: Call) -> Response:

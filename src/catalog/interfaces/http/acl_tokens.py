@@ -21,7 +21,7 @@ from catalog.interfaces.http.bodies import Fields, read_fields, read_list
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import empty, read_headers
 from catalog.requests import (
     Access,
     AgentToken,
@@ -118,11 +118,15 @@ def _has(one: Token, kind: str, wanted: str) -> bool:
 
 async def self_(call: Call) -> Response:
     """Return the token with which the request is made."""
-    return call.json(_resolved_json(await call.ask(ResolveToken(valid_in=EVERYWHERE))))
+    resolved = await call.ask(ResolveToken(valid_in=EVERYWHERE))
+    index = resolved.token.modify_index
+    headers = read_headers(index=index, known_leader=True, last_contact=0.0, effective="leader")
+    return call.json(_resolved_json(resolved), headers=headers)
 
 
 async def token(call: Call) -> Response:
     """Return a token; `?expanded`: with the rules of all its policies."""
+    _, headers = await read(call, Tokens(id_of(call)))  # waits, if this is a blocking query
     resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
     body = _resolved_json(resolved)
     if call.has("expanded"):
@@ -132,7 +136,7 @@ async def token(call: Call) -> Response:
             "AgentACLDefaultPolicy": call.site.default_policy,
             "AgentACLDownPolicy": "extend-cache",
         }
-    return call.json(body)
+    return call.json(body, headers=headers)
 
 
 async def create_token(call: Call) -> Response:
