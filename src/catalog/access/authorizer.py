@@ -210,8 +210,8 @@ class Authorizer:
         ]
         done = Applied(0)
         if not any(errors):
-            done = await self._execute(handler, facts, request, caller)
-            return done
+            whole: Applied = await self._execute(handler, facts, request, caller)
+            return whole
         if isinstance(command, Batch) and not all(errors):
             rest = [one for one, error in zip(command.commands, errors, strict=True) if not error]
             permitted = replaced(request, entry=Write(Batch(rest)).entry)
