@@ -51,6 +51,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
         result: asyncio.Future[Maybe[T]] = self._loop.create_future()
         self._post(start, result)
+        self.portal.flush()
         return result
 
     async def run_to_end(self, function: Callable[[], Awaitable[T]]) -> T:

@@ -97,6 +97,8 @@ class ThreadCallers(Callers[Sleeper]):
         result: Maybe[T] | None = None
         try:
             self._post(start, sleeper)
+            if not self._answered:  # else the last of these threads flushes, for one large batch
+                self.portal.flush()
             seconds = -1 if deadline == inf else max(0.0, deadline - monotonic())
             sleeper.asleep.acquire(timeout=seconds)
             result = sleeper.result
@@ -149,10 +151,11 @@ class ThreadCallers(Callers[Sleeper]):
             try:
                 sleeper = self._answered.popleft()
             except IndexError:  # another thread took the last one
-                return
+                break
             sleeper.asleep.release()
             if not sleeper.is_awake:  # else it has given up, and wakes no other
                 return
+        self.portal.flush()
 
 
 class ThreadIterator(Iterator[T]):

@@ -84,14 +84,17 @@ class Portal:
         return self._ending or self._process != os.getpid()
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
-        """Start a call in the trio thread. `reply` gets its result or error in any case."""
+        """Queue a call until `flush`. `reply` gets its result or error in any case."""
         if self._process != os.getpid():
             raise Ended(
                 "this process was forked, and its context manager is in the parent process: open "
                 "another one here"
             )
         self._calls.append((start, reply))
-        if not self._wakeup_pending:
+
+    def flush(self) -> None:
+        """Have the trio thread start the queued calls."""
+        if self._calls and not self._wakeup_pending:
             self._wakeup_pending = True
             self.call_soon(self._start_calls)
 
