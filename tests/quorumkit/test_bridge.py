@@ -8,6 +8,7 @@ import time
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 
+import outcome
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -16,6 +17,7 @@ import quorum.blocking
 import rumor.blocking
 from quorum import Members, MemoryNetwork, MemoryStorage
 from quorum.batteries import Counter
+from quorumkit.bridge import from_threads
 from quorumkit.bridge.callers import immediate
 from quorumkit.bridge.from_asyncio import AsyncioCallers, AsyncioIterator
 from quorumkit.bridge.from_asyncio import open_facade as tasks_entered
@@ -436,3 +438,19 @@ def test_a_timeout_says_whether_a_change_is_in_doubt(writes):
     text = "may have happened" if writes else "nothing was changed"
     with threads() as callers, fail_after(0.02), pytest.raises(TimeoutError, match=text):
         callers.run(trio.sleep_forever, writes=writes)
+
+
+def test_threads_that_gave_up_do_not_keep_the_next_one_asleep():
+    """Threads wake each other in turn, but one that has timed out wakes no other."""
+    replies = []
+
+    def answer_all(reply):
+        for each in (*replies, reply):
+            each(outcome.Value("answered"))
+
+    with open_portal() as portal:
+        callers = from_threads.ThreadCallers(portal, lambda error: error)
+        for _ in range(2 * from_threads.WAKE_CHAINS):
+            with pytest.raises(TimeoutError), from_threads.fail_after(0):
+                callers.wait(replies.append)
+        assert callers.wait(answer_all) == "answered"

@@ -43,6 +43,11 @@ class Callers(ABC, Generic[W]):
         self._results: deque[tuple[W, Maybe[Any]]] = deque()
         self._delivery_pending = False
 
+    @property
+    def opening(self) -> Any:
+        """The outermost context manager that these callers come from."""
+        return self._managers[0]
+
     def opened_by(self, manager: Sequence[object]) -> Self:
         """Return callers of the same thread that keep this context manager open, too."""
         return type(self)(self.portal, self._make_error, (*self._managers, manager))

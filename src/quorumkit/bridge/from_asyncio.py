@@ -13,6 +13,7 @@ import trio
 from outcome import Maybe
 
 from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
+from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 
 A = TypeVar("A")
@@ -120,6 +121,54 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             self._cancelled = self._body.cancel()
 
 
+class AsyncOpening(AbstractAsyncContextManager[T]):
+    """A context manager that also has `open` and `close`; see `quorumkit.bridge.opening`."""
+
+    def __init__(self, make: Callable[[AsyncOpening[T]], AbstractAsyncContextManager[T]]) -> None:
+        self._manager = make(self)
+        self._closing = asyncio.Event()
+        self._holder: asyncio.Task[None] | None = None
+
+    async def __aenter__(self) -> T:
+        value = await self._manager.__aenter__()
+        OPEN[self] = True
+        return value
+
+    async def __aexit__(self, *error: Any) -> bool | None:  # noqa: PYI036 - passed on as it is
+        return OPEN.pop(self, False) and await self._manager.__aexit__(*error)
+
+    async def open(self) -> T:
+        """Return what `async with` would give, and keep it open until `close`.
+
+        A task of its own runs the block, so a failure cancels no task of the application.
+        """
+        opened: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        async def hold() -> None:
+            async with self as value:
+                opened.set_result(value)
+                await self._closing.wait()
+
+        holder = self._holder = asyncio.create_task(hold())
+        either: list[asyncio.Future[Any]] = [opened, holder]
+        try:
+            await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
+        except asyncio.CancelledError:
+            holder.cancel()
+            raise
+        if not opened.done():
+            holder.result()
+        return opened.result()
+
+    async def close(self) -> None:
+        """End what `open` began, and raise its error if it failed. Further calls have no effect."""
+        if self._holder is None:
+            raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
+        if not self._closing.is_set():
+            self._closing.set()
+            await asyncio.shield(self._holder)
+
+
 class AsyncioIterator(AsyncIterator[T]):
     """Iterates in asyncio over an iterator of trio. A task that is cancelled misses no item."""
 
@@ -175,12 +224,9 @@ def open_facade(
     manager: AbstractAsyncContextManager[S],
     facade: Callable[[AsyncioCallers, S], F],
     make_error: MakeError,
-) -> AbstractAsyncContextManager[F]:
+) -> AsyncOpening[F]:
     """Return a context manager that enters one of trio, and gives asyncio a facade of its value."""
-    itself: list[object] = []
-    entering = _open_facade(manager, facade, make_error, itself)
-    itself.append(entering)
-    return entering
+    return AsyncOpening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
 
 
 @asynccontextmanager
@@ -200,10 +246,10 @@ def opener(
     open: Callable[P, AbstractAsyncContextManager[S]],
     facade: Callable[[AsyncioCallers, S], F],
     make_error: MakeError,
-) -> Callable[P, AbstractAsyncContextManager[F]]:
+) -> Callable[P, AsyncOpening[F]]:
     """Wrap a function that returns a trio context manager, for asyncio."""
 
-    def call(*args: P.args, **kwargs: P.kwargs) -> AbstractAsyncContextManager[F]:
+    def call(*args: P.args, **kwargs: P.kwargs) -> AsyncOpening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
 
     return update_wrapper(call, open)

@@ -22,6 +22,7 @@ import trio
 from outcome import Maybe
 
 from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
+from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 
 A = TypeVar("A")
@@ -214,12 +215,9 @@ def open_facade(
     manager: AbstractAsyncContextManager[S],
     facade: Callable[[ThreadCallers, S], F],
     make_error: MakeError,
-) -> AbstractContextManager[F]:
+) -> Opening[F]:
     """Return a context manager that enters one of trio, and gives threads a facade of its value."""
-    itself: list[object] = []
-    entering = _open_facade(manager, facade, make_error, itself)
-    itself.append(entering)
-    return entering
+    return Opening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
 
 
 @contextmanager
@@ -240,10 +238,10 @@ def opener(
     open: Callable[P, AbstractAsyncContextManager[S]],
     facade: Callable[[ThreadCallers, S], F],
     make_error: MakeError,
-) -> Callable[P, AbstractContextManager[F]]:
+) -> Callable[P, Opening[F]]:
     """Wrap a function that returns an async context manager, for threads."""
 
-    def call(*args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[F]:
+    def call(*args: P.args, **kwargs: P.kwargs) -> Opening[F]:
         return open_facade(open(*args, **kwargs), facade, make_error)
 
     return update_wrapper(call, open)

@@ -1,0 +1,39 @@
+"""Context managers that also have `open` and `close`, for programs that cannot use a block.
+
+What was entered stays open until it is closed or the interpreter exits. Python would otherwise end
+it without a word when the program drops its last reference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+OPEN: dict[object, bool] = {}
+"""Everything that is open now."""
+
+
+class Opening(AbstractContextManager[T]):
+    """A context manager for threads. Any thread may close it."""
+
+    def __init__(self, make: Callable[[Opening[T]], AbstractContextManager[T]]) -> None:
+        self._manager = make(self)
+
+    def __enter__(self) -> T:
+        value = self._manager.__enter__()
+        OPEN[self] = True
+        return value
+
+    def __exit__(self, *error: Any) -> bool | None:  # noqa: PYI036 - passed on as it is
+        return OPEN.pop(self, False) and self._manager.__exit__(*error)
+
+    def open(self) -> T:
+        """Return what the `with` statement would give, and keep it open until `close`."""
+        return self.__enter__()
+
+    def close(self) -> None:
+        """Do what the end of the block would do. Further calls have no effect."""
+        self.__exit__(None, None, None)
