@@ -41,6 +41,7 @@ from quorum.errors import WrongDirectory as WrongDirectory
 from quorum.machine.commands import NOW as NOW
 from quorum.machine.commands import Moment as Moment
 from quorum.machine.commands import command as command
+from quorum.machine.expiring import Expiring as Expiring
 from quorum.machine.replicated_object import Replicated as Replicated
 from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
@@ -60,6 +61,10 @@ from quorum.storage import Storage as Storage
 from quorum.storage import StoredSnapshot as StoredSnapshot
 from quorum.storage.journal_storage import JournalStorage as JournalStorage
 from quorum.storage.memory_storage import MemoryStorage as MemoryStorage
+from quorum.trio.remote.client import Client as Client
+from quorum.trio.remote.client import Status as Status
+from quorum.trio.remote.client import connect as connect
+from quorum.trio.remote.service import accept_clients as accept_clients
 from quorum.trio.replica import Replica as Replica
 from quorum.trio.replica import open_replica as open_replica
 from quorum.trio.server import Server as Server

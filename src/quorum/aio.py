@@ -6,7 +6,7 @@
 One thread of this process runs trio for all its servers. Their state machines live there, so read
 your own in `await server.look(...)`. A call is cancelled together with its asyncio task. When a
 server fails, the block of its context manager is cancelled and raises the error, as in trio. See
-`docs/event-loops.md`.
+`docs/embedding.md`.
 """
 
 from __future__ import annotations
@@ -30,14 +30,31 @@ from quorumkit.bridge.from_asyncio import (
     opener,
 )
 
-__all__ = ["Replica", "Server", "Session", "open_replica", "open_server", "open_session"]
+__all__ = [
+    "Client",
+    "Replica",
+    "Server",
+    "Session",
+    "connect",
+    "open_replica",
+    "open_server",
+    "open_session",
+]
 
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
 
-class Server(ServerFacade[AsyncioCallers]):
+class _Closable:
+    callers: AsyncioCallers
+
+    async def close(self) -> None:
+        """End what `open()` began. If the server has failed, raise its error."""
+        await self.callers.opening.close()
+
+
+class Server(_Closable, ServerFacade[AsyncioCallers]):
     """A running server; see `quorum.Server`. Made by `open_server`, for tasks of the same loop."""
 
     async def propose(self, command: bytes) -> Any:
@@ -75,7 +92,7 @@ class Session(SessionFacade[AsyncioCallers]):
     propose = awaited(quorum.Session.propose)
 
 
-class Replica(Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
+class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
     """A replicated object; see `quorum.Replica`. Made by `open_replica`."""
 
     if not TYPE_CHECKING:
@@ -128,6 +145,39 @@ class Replica(Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
 
+class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
+    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it."""
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """See `quorum.Client.do`."""
+        return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        """See `quorum.Client.read`."""
+        return await self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[T]:
+        """See `quorum.Client.watch`."""
+        return AsyncioIterator(self.callers, self.inner.watch(query, *args, **kwargs))
+
+    def part(self, choose: Callable[[Any], object]) -> Client:
+        """See `quorum.Client.part`."""
+        return Client(self.callers, self.inner.part(choose))
+
+    status = awaited(quorum.Client.status, writes=False)
+    add_member = awaited(quorum.Client.add_member)
+    remove_member = awaited(quorum.Client.remove_member)
+    replace_member = awaited(quorum.Client.replace_member)
+    transfer_leadership = awaited(quorum.Client.transfer_leadership)
+
+
+connect = opener(quorum.connect, Client, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
 

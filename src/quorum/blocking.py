@@ -7,7 +7,7 @@
 Any thread may call. One thread of this process runs trio for all its servers. Their state machines
 live there, so read your own in `server.look(...)`. Threads cannot be cancelled: when a server
 fails, its methods raise the error, and so does the end of its `with` block. See
-`docs/event-loops.md`.
+`docs/embedding.md`.
 """
 
 from __future__ import annotations
@@ -34,9 +34,11 @@ from quorumkit.bridge.from_threads import (
 )
 
 __all__ = [
+    "Client",
     "Replica",
     "Server",
     "Session",
+    "connect",
     "fail_after",
     "open_replica",
     "open_server",
@@ -49,7 +51,15 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 
-class Server(ServerFacade[ThreadCallers]):
+class _Closable:
+    callers: ThreadCallers
+
+    def close(self) -> None:
+        """End what `open()` began. If the server has failed, raise its error."""
+        self.callers.opening.close()
+
+
+class Server(_Closable, ServerFacade[ThreadCallers]):
     """A running server; see `quorum.Server`. Made by `open_server`."""
 
     def propose(self, command: bytes) -> Any:
@@ -87,7 +97,7 @@ class Session(SessionFacade[ThreadCallers]):
     propose = blocking(quorum.Session.propose)
 
 
-class Replica(Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
+class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     """A replicated object; see `quorum.Replica`. Made by `open_replica`."""
 
     if not TYPE_CHECKING:
@@ -137,6 +147,35 @@ class Replica(Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
 
+class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
+    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it."""
+
+    def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See `quorum.Client.do`."""
+        return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """See `quorum.Client.read`."""
+        return self.callers.run(lambda: self.inner.read(query, *args, **kwargs), writes=False)
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs
+    ) -> Iterator[T]:
+        """See `quorum.Client.watch`."""
+        return ThreadIterator(self.callers, self.inner.watch(query, *args, **kwargs))
+
+    def part(self, choose: Callable[[Any], object]) -> Client:
+        """See `quorum.Client.part`."""
+        return Client(self.callers, self.inner.part(choose))
+
+    status = blocking(quorum.Client.status, writes=False)
+    add_member = blocking(quorum.Client.add_member)
+    remove_member = blocking(quorum.Client.remove_member)
+    replace_member = blocking(quorum.Client.replace_member)
+    transfer_leadership = blocking(quorum.Client.transfer_leadership)
+
+
+connect = opener(quorum.connect, Client, make_error)
 open_server = opener(quorum.open_server, Server, make_error)
 open_replica = opener(quorum.open_replica, Replica, make_error)
 

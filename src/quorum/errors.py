@@ -49,7 +49,8 @@ class NotLeader(ProposalError):
         if self.leader is not None:
             reason = f"ask {self.leader}"
         elif self.silent:
-            reason = f"no leader is known, and there is no answer from {', '.join(self.silent)}"
+            silent = ", ".join(self.silent)
+            reason = f"without a majority no leader is known, and there is no answer from {silent}"
         else:
             reason = "no leader is known: retry shortly"
         return f"not the leader, nothing was written; {reason}"

@@ -365,3 +365,26 @@ def test_calls_in_a_forked_process_raise():
         "one here"
     )
     assert (f"{told}\nclosed False\nclosed True\n", [], 0) == run_program(text)
+
+
+def test_an_opened_server_runs_until_it_is_closed():
+    """A second `close` has no effect. A server without any reference runs until the exit."""
+    text = """
+        import gc
+
+        async def run():
+            server = await asyncio.create_task(aio.open_server(**settings()).open())
+            print("leads:", await server.wait_leader(), flush=True)
+            await server.close()
+            await server.close()
+
+        asyncio.run(run())
+        server = blocking.open_server(**settings()).open()
+        server.close()
+        server.close()
+        blocking.open_server(**settings()).open()
+        gc.collect()
+        print("ends", flush=True)
+    """
+    expected = "leads: a\nclosed True\nclosed True\nends\nclosed True\n"
+    assert (expected, [], 0) == run_program(text)

@@ -10,13 +10,19 @@ values, as in `Dict[str, Job]`.
 """
 
 from quorum.batteries.containers import Counter, Dict, Queue, Set, wait_item
+from quorum.batteries.leases import Change, Changes, ChangesLost, Lease, Leases
 from quorum.batteries.lock import LeaseLost, Lock, Locks, hold, lead
 from quorum.batteries.value import Value
 
 __all__ = [
+    "Change",
+    "Changes",
+    "ChangesLost",
     "Counter",
     "Dict",
+    "Lease",
     "LeaseLost",
+    "Leases",
     "Lock",
     "Locks",
     "Queue",

@@ -87,6 +87,18 @@ class Replicated(Generic[S]):
             )
         return found
 
+    def find_by_name(self, name: str) -> tuple[Path, Command]:
+        """Return the path and the command for a name in the log, or raise TypeError."""
+        if name not in self._commands:
+            kind = type(self.state).__name__
+            raise TypeError(f"{kind} has no command {name!r:.100}; nothing was written")
+        return self._commands[name]
+
+    @property
+    def paths(self) -> list[Path]:
+        """The paths of the object itself and of all its parts that have commands."""
+        return sorted({(), *(path for path, _ in self._commands.values())})
+
     @property
     def uses_moments(self) -> bool:
         """True if a command takes a `Moment`, so that the state may depend on the time."""

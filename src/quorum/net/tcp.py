@@ -26,6 +26,7 @@ from quorum.core.messages import Identity, InstallSnapshot, Message, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
 from quorum.log import tell
 from quorum.net import snapshot_transfer as transfer
+from quorum.net.client_port import ClientPort
 from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
@@ -126,6 +127,7 @@ class TcpLinks:
             raise ConfigError(f"TcpLinks of {id}: {error}") from error
         self.id = id
         self.cluster = cluster
+        self.clients = ClientPort(id, tls)
         self._listen = listen
         self._listener = listener
         self._tls = tls
@@ -229,6 +231,8 @@ class TcpLinks:
 
     async def _serve(self, raw: trio.SocketStream) -> None:
         """One accepted connection, from its first byte to its last. Never raises."""
+        if await self.clients.take(raw):
+            return
         if self._accepted >= CONNECTIONS_MAX:
             tell(
                 WARNING,

@@ -14,6 +14,7 @@ a snapshot has a receipt, so missing data is noticed anyway.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from logging import WARNING
 from os import PathLike
 
@@ -24,6 +25,10 @@ from quorum.errors import ConfigError, ProtocolError
 from quorum.log import tell
 from quorum.net.connection import MAGIC, TLS_HANDSHAKE, SecureStream, read_magic, tune
 from quorumkit.certificates import Certificates, certificate_names, shake_hands
+
+
+def _names(names: Iterable[str]) -> tuple[str, ...]:
+    return tuple(names.split(",") if isinstance(names, str) else names)
 
 
 @frozen
@@ -40,6 +45,9 @@ class Tls:
     """Its private key, not encrypted. Only the server should be able to read the file."""
     authority: str | PathLike[str]
     """The certificate of the authority that signs those of all servers, and ideally no others."""
+    clients: tuple[str, ...] = field(default=(), converter=_names)
+    """Names in the certificates of clients (`quorum.connect`) that a server accepts besides those
+    of members. A client may run all commands and change the members."""
     _certificates: Certificates = field(init=False, repr=False, eq=False)
 
     @_certificates.default

@@ -24,14 +24,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import count
+from logging import WARNING
 from pathlib import Path
 
 from attrs import evolve, frozen
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
+from quorum.core.log import Log
 from quorum.core.messages import Kind, Members, NodeId, SnapshotMark
 from quorum.errors import AlreadyFounded, StorageError
+from quorum.log import tell
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.storage.disk import Disk, File, Lock
 from quorum.storage.record_bodies import Opening, pack_opening, pack_trim, pack_write
@@ -126,7 +129,7 @@ class JournalFiles:
             ) from None
         try:
             recovery, recovered = self._read()
-            self._check_founding(recovery.founded)
+            self._check_founding(recovery.founded, recovered)
             report = Report(len(recovery.segments), recovery.records, recovery.dropped)
             self._begin(recovery)
         except BaseException:
@@ -253,10 +256,17 @@ class JournalFiles:
             raise corrupt(snapshot_name(outline.mark), 0, what, directory=place)
         return recovery, recovered
 
-    def _check_founding(self, founded: Members) -> None:
+    def _check_founding(self, founded: Members, recovered: Recovered) -> None:
         """Refuse to bootstrap a cluster a second time; addresses may have changed."""
         asked = self._founding
-        if asked is None or (asked.voters, asked.learners) == (founded.voters, founded.learners):
+        if asked is None:
+            return
+        stored = Log(recovered.mark, recovered.entries, recovered.base_term).members
+        if (asked.voters, asked.learners) == (stored.voters, stored.learners):
+            return
+        if (founded.voters, founded.learners) != (stored.voters, stored.learners):
+            if asked.everyone:
+                _warn_members_ignored(self._layout.node, asked, stored)
             return
         raise AlreadyFounded(
             f"{self._layout.directory} has the state of a cluster that {_founding(founded)}; "
@@ -381,3 +391,15 @@ def _founding(members: Members) -> str:
         return "this server was added to later"
     learners = f" and learners {', '.join(members.learners)}" if members.learners else ""
     return f"was founded with voters {', '.join(members.voters)}{learners}"
+
+
+def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> None:
+    tell(
+        WARNING,
+        "members_ignored",
+        "%(server)s ignores the bootstrap members %(given)s, because it has data. The members are "
+        "%(members)s; change them with `python -m quorum.members`",
+        server=server,
+        given=", ".join(given.everyone),
+        members=", ".join(stored.everyone),
+    )

@@ -143,8 +143,9 @@ class JournalStorage:
             node: the server's name.
             cluster: the cluster's name.
             members: the members to bootstrap the cluster with. They are used only if the directory
-                is empty. Later they must be the same, or left out. Leave them out, or empty, on a
-                server that will be added to a running cluster.
+                is empty. Later other names are refused, or, once the members have been changed,
+                ignored with a warning. Leave them out, or empty, on a server that
+                will be added to a running cluster.
             sync: False makes writes faster, and a power cut may then lose or damage the journal.
             segment_bytes: the journal begins a new file after so many bytes.
             fill_bytes: disk space that is reserved at a time.

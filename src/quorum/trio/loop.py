@@ -223,8 +223,9 @@ class Loop:
         self.announced = news
         self.announcement.set()
         self.announcement = trio.Event()
-        text = "%(server)s is %(role)s in term %(term)d, "
-        text += "leader %(leader)s" if news.leader else "leader unknown"
+        text = "%(server)s is %(role)s, term %(term)d"
+        if news.leader != self.id:
+            text += ", the leader is %(leader)s" if news.leader else ", no leader is known"
         tell(
             INFO,
             "announced",

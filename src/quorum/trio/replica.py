@@ -12,7 +12,6 @@ from copy import deepcopy
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
-import trio
 from attrs import evolve
 
 from quorum.config import Config
@@ -20,13 +19,18 @@ from quorum.core.messages import Index, NodeId
 from quorum.errors import SessionExpired, Stopped, Unavailable
 from quorum.machine.commands import Path, command_of, marked
 from quorum.machine.determinism import Checked
+from quorum.machine.expiring import Expiring
 from quorum.machine.replicated_object import Replicated, fields_of, part_of
 from quorum.machine.sessions import Sessions
 from quorum.net.link import Link
+from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
+from quorum.trio.expiry import expire_while_leading
+from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server
-from quorum.trio.session import Session, begin_session
+from quorum.trio.session import LazySession
+from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -179,21 +183,16 @@ class ReplicaSession:
         self._checked = checked
         self._random = random
         self._timeout = timeout
-        self._session: Session | None = None
-        self._opening = trio.Lock()
+        self._session = LazySession(self._attempt, random, timeout)
 
     async def propose(self, command: bytes) -> Any:
         """Have a command applied once, and return its result."""
-        while True:
-            session = await self._open()
-            try:
-                result = await session.propose(command)
-            except SessionExpired as expired:
-                if not expired.never_happened:
-                    raise
-            else:
-                await self._compare(session)
-                return result
+        result = await self._session.propose(command)
+        comparison = self._checked.comparison()
+        if comparison is not None:  # the servers are due to compare their states
+            with suppress(SessionExpired, Unavailable):
+                await self._session.propose(comparison)
+        return result
 
     async def read_barrier(self) -> None:
         """Wait until the state machine here has applied all that was done before."""
@@ -203,21 +202,6 @@ class ReplicaSession:
                 return await self.server.read_barrier()
 
         await retry(attempt, random=self._random, timeout=self._timeout, writes=False)
-
-    async def _compare(self, session: Session) -> None:
-        """Have the servers compare their states, if a comparison is due."""
-        comparison = self._checked.comparison()
-        if comparison is not None:
-            with suppress(SessionExpired, Unavailable):
-                await session.propose(comparison)
-
-    async def _open(self) -> Session:
-        if self._session is not None and not self._session.is_stale:
-            return self._session  # without the lock, for which callers would queue up
-        async with self._opening:
-            if self._session is None or self._session.is_stale:
-                self._session = await begin_session(self._attempt, 0, self._random, self._timeout)
-            return self._session
 
     async def _attempt(self, request: bytes) -> Any:
         with _stopped_is_final():
@@ -257,7 +241,7 @@ async def open_replica(
 
     Args:
         id, storage, links, config, random: see `open_server`. Commands are always forwarded to the
-            leader (`Config.forward`).
+            leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
         state: a new object whose class marks its commands (see `quorum.machine.commands`). The
             server restores its content from snapshot and log. Use the replica instead of this
             object from now on.
@@ -271,12 +255,21 @@ async def open_replica(
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
     machine = Replicated(state)
     checked = Checked(machine, every=check)
-    async with open_server(
-        id,
-        Sessions(checked, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX),
-        storage=storage,
-        links=links,
-        config=evolve(config, forward=True),
-        random=random,
-    ) as server:
-        yield Replica(ReplicaSession(server, machine, checked, random or Random(), timeout))
+    async with (
+        open_server(
+            id,
+            Sessions(checked, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX),
+            storage=storage,
+            links=links,
+            config=evolve(config, forward=True),
+            random=random,
+        ) as server,
+        background_tasks() as nursery,
+    ):
+        session = ReplicaSession(server, machine, checked, random or Random(), timeout)
+        for path in machine.paths:
+            if isinstance(part_of(state, path), Expiring):
+                nursery.start_soon(expire_while_leading, Replica(session, path))
+        if isinstance(links, TcpLinks):
+            accept_clients(server, links, machine)
+        yield Replica(session)

@@ -91,6 +91,8 @@ class Server:
         written, so a retry is safe after every error. With `lease` the leader answers without a
         round of messages while its lease lasts (see `Config.lease_drift`). With `max_age` the state
         may be that old, in seconds: a barrier that another reader here passed since then suffices.
+
+        Most lease reads return without suspending the caller, so they are not trio checkpoints.
         """
         if not max_age >= 0.0:
             raise ValueError(f"max_age is {max_age} s, must not be negative")

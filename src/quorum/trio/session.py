@@ -217,6 +217,8 @@ async def begin_session(
     ttl_ms: int,
     random: Random,
     timeout: float,  # noqa: ASYNC109 - it also limits each command
+    *,
+    waited: float = 0.0,
 ) -> Session:
     """Open a session without a block. Extra sessions that retries may open simply expire."""
     sent = 0.0
@@ -226,7 +228,7 @@ async def begin_session(
         sent = trio.current_time()
         return await propose(open_request(ttl_ms))
 
-    match await retry(attempt, random=random, timeout=timeout, writes=False):
+    match await retry(attempt, random=random, timeout=timeout - waited, writes=False):
         case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
             return Session(propose, (id, ttl_ms, window), sent, random, timeout)
         case answer:
@@ -234,3 +236,39 @@ async def begin_session(
                 f"the servers answered {answer!r:.100}, which is not a session: their state "
                 f"machine must be wrapped in quorum.Sessions"
             )
+
+
+class LazySession:
+    """A session that is opened for the first command, and again after it has ended."""
+
+    def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
+        self._propose, self._random, self._timeout = propose, random, timeout
+        self._session: Session | None = None
+        self._opening = trio.Lock()
+
+    async def propose(self, command: bytes) -> Any:
+        """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
+        while True:
+            session = await self._open()
+            try:
+                return await session.propose(command)
+            except SessionExpired as expired:
+                if not expired.never_happened:
+                    raise
+
+    async def close(self) -> None:
+        """See `Session.close`."""
+        if self._session is not None:
+            await self._session.close()
+
+    async def _open(self) -> Session:
+        if self._session is not None and not self._session.is_stale:
+            return self._session  # without the lock, for which callers would queue up
+        began = trio.current_time()
+        async with self._opening:
+            if self._session is None or self._session.is_stale:
+                waited = trio.current_time() - began
+                self._session = await begin_session(
+                    self._propose, 0, self._random, self._timeout, waited=waited
+                )
+            return self._session

@@ -55,7 +55,7 @@ async def test_a_cluster_is_founded_once(tmp_path: Path) -> None:
     assert before == RealDisk().names(tmp_path)
 
 
-async def test_the_founding_is_remembered_when_the_log_is_not(tmp_path: Path) -> None:
+async def test_bootstrap_members_are_ignored_after_a_change(tmp_path: Path, caplog) -> None:
     """The bootstrap members survive snapshots with other members, and many segments."""
     storage = JournalStorage(
         tmp_path, node="n1", cluster="test", members=FOUNDING, segment_bytes=1000, sync=False
@@ -68,8 +68,9 @@ async def test_the_founding_is_remembered_when_the_log_is_not(tmp_path: Path) ->
     await storage.trim(Trim(mark, 51, 1))
     await storage.close()
     storage = founded(tmp_path, Members(("n1", "n8")))
-    with pytest.raises(AlreadyFounded, match="voters n1, n8 was asked for"):
-        await storage.load()
+    await storage.load()
+    await storage.close()
+    assert "bootstrap members n1, n8, because it has data. The members are n7, n8" in caplog.text
     storage = founded(tmp_path, FOUNDING)
     assert mark == (await storage.load()).mark
     await storage.close()

@@ -1,0 +1,129 @@
+"""Connections between a server and clients that are not cluster members.
+
+    client:  PREFIX · MAGIC, then TLS if it is configured, then frames in both directions
+
+Clients use the port of the servers, and the first byte tells them apart. They have their own limit,
+so they cannot crowd out servers. `quorum.trio.remote` defines the frames.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from logging import WARNING
+from typing import TypeAlias
+
+import trio
+
+from quorum.errors import ProtocolError, QuorumError
+from quorum.log import tell
+from quorum.net.connection import (
+    CHECK_SECONDS,
+    HANDSHAKE_TIMEOUT,
+    MAGIC,
+    SILENT_CHECKS_MAX,
+    Connection,
+    Stream,
+    read_magic,
+    tune,
+)
+from quorum.net.framing import FrameReader
+from quorum.net.tls import Tls
+from quorumkit.certificates import certificate_names
+from quorumkit.nursery import background_tasks
+
+PREFIX = b"C"
+
+CLIENTS_MAX = 512
+"""Connections of clients to one server; more are closed at once."""
+
+BODY_BYTES_MAX = 16 << 20
+"""Size of a request or a reply."""
+
+Serve: TypeAlias = Callable[[Connection, tuple[str, ...] | None], Awaitable[None]]
+"""Serves one client. The names are those in its certificate, of which one must be a member's;
+None if the client needs no further check."""
+
+
+class ClientPort:
+    """Picks the clients out of the connections that a server accepts."""
+
+    def __init__(self, server: str, tls: Tls | None) -> None:
+        self.serve: Serve | None = None
+        """None while the server accepts no clients."""
+        self._server, self._tls = server, tls
+        self._undecided = self._clients = 0
+
+    async def take(self, raw: trio.SocketStream) -> bool:
+        """Serve a client's connection to its end. Return False, and read nothing, for any other."""
+        if self.serve is None or not await self._is_client(raw):
+            return False
+        self._clients += 1
+        try:
+            async with raw:
+                await self._serve(raw, self.serve)
+        except (QuorumError, trio.TooSlowError) as error:
+            text = "%(server)s closes the connection from a client: %(error)s"
+            why = str(error) or "its handshake timed out"
+            tell(WARNING, "client_refused", text, server=self._server, error=why)
+        except (OSError, trio.BrokenResourceError):
+            pass  # clients may end at any time
+        finally:
+            self._clients -= 1
+        return True
+
+    async def _is_client(self, raw: trio.SocketStream) -> bool:
+        if self._undecided >= CLIENTS_MAX:
+            return False
+        self._undecided += 1
+        try:
+            with trio.move_on_after(HANDSHAKE_TIMEOUT), suppress(OSError):
+                return await raw.socket.recv(len(PREFIX), trio.socket.MSG_PEEK) == PREFIX
+            return False
+        finally:
+            self._undecided -= 1
+
+    async def _serve(self, raw: trio.SocketStream, serve: Serve) -> None:
+        if self._clients > CLIENTS_MAX:
+            raise ProtocolError(f"{CLIENTS_MAX} clients are connected already")
+        stream: Stream = raw
+        names = None
+        with trio.fail_after(HANDSHAKE_TIMEOUT):
+            await raw.receive_some(len(PREFIX))
+            if self._tls is None:
+                tune(raw)
+                await read_magic(raw, len(MAGIC))
+            else:
+                stream = await self._tls.accept(raw)
+                if set(self._tls.clients).isdisjoint(certificate_names(stream)):
+                    names = certificate_names(stream)
+        async with keep_alive(stream) as connection:
+            await serve(connection, names)
+
+
+async def introduce(raw: trio.SocketStream, tls: Tls | None, name: str) -> Stream:
+    """Begin a connection as a client. With TLS the server's certificate must contain `name`."""
+    tune(raw)
+    await raw.send_all(PREFIX)
+    if tls is not None:
+        return await tls.dial(raw, name)
+    await raw.send_all(MAGIC)
+    return raw
+
+
+@asynccontextmanager
+async def keep_alive(stream: Stream) -> AsyncIterator[Connection]:
+    """Exchange keepalives during the block; raise ConnectionError if the other end is silent."""
+
+    async def check() -> None:
+        while True:
+            await trio.sleep(CHECK_SECONDS)
+            connection.check()
+
+    async with background_tasks() as nursery:
+        connection = Connection(stream, FrameReader(limit=BODY_BYTES_MAX), nursery)
+        nursery.start_soon(check)
+        with connection.scope:
+            yield connection
+        if connection.scope.cancelled_caught:
+            raise ConnectionError(f"no data has come for {CHECK_SECONDS * SILENT_CHECKS_MAX:g} s")

@@ -1,0 +1,166 @@
+"""A client's connection to one server at a time. When that fails, it moves on to the next one."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from itertools import count
+from typing import Any, Final
+
+import trio
+
+from quorum.core.messages import Members
+from quorum.errors import (
+    ConfigError,
+    Indeterminate,
+    QuorumError,
+    Stopped,
+    Unavailable,
+    WrongCluster,
+)
+from quorum.net.client_port import introduce, keep_alive
+from quorum.net.connection import Connection
+from quorum.net.tls import Tls
+from quorum.trio.futures import Waiter
+from quorum.trio.remote import protocol
+from quorum.trio.retry import FinalError
+from quorumkit.addresses import parse_address
+
+CONNECT_SECONDS: Final = 2.0
+"""Time for a connection and its handshake, before the next server is tried."""
+
+
+class _Line:
+    """One connection, and the requests that wait for its replies."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+        self.connection: Connection | None = None
+        """None before the handshake and after the end."""
+        self.dialled = trio.Event()
+        self.scope = trio.CancelScope()
+        self.waiters: dict[int, Waiter] = {}
+
+
+class Channel:
+    """Sends each request once, to the server that answered last."""
+
+    def __init__(self, servers: Iterable[str], tls: Tls | None, nursery: trio.Nursery) -> None:
+        self._given = dict(map(_parse_server, servers))
+        if not self._given:
+            raise ConfigError("a client needs the address of at least one server")
+        self._names = self._given
+        """The name in each server's certificate, by address."""
+        self._addresses = deque(self._given)
+        self._failures: dict[str, str] = {}
+        """The newest error of each address since the last success."""
+        self._cluster_id = ""
+        self._tls, self._nursery = tls, nursery
+        self._numbers = count(1)
+        self._line: _Line | None = None
+
+    async def request(self, seconds: float, *fields: object) -> Any:
+        """Make one attempt, wait so long for the reply, and return its result.
+
+        Raises `Unavailable` if the request had no effect, and `Indeterminate` if that is unknown.
+        """
+        number, line = next(self._numbers), self._open_line()
+        message = protocol.pack(number, *fields)
+        await line.dialled.wait()
+        if line.connection is None:
+            raise Unavailable(self._describe_failures())
+        line.connection.send((message,))
+        waiter = line.waiters[number] = Waiter()
+        try:
+            with trio.fail_after(seconds):
+                result = protocol.result_of(await waiter.wait())
+        except (Unavailable, Indeterminate, trio.TooSlowError) as error:
+            self._leave(line, str(error) or f"no answer within {seconds:g} s")
+            kind = Unavailable if isinstance(error, Unavailable) else Indeterminate
+            raise kind(self._describe_failures()) from None
+        finally:
+            line.waiters.pop(number, None)
+        self._failures.clear()
+        return result
+
+    def learn(self, members: Members) -> None:
+        """Add the members' addresses to the given ones; refuse a server of another cluster."""
+        if self._cluster_id and members.cluster_id != self._cluster_id:
+            raise WrongCluster(f"it is not a member of the cluster with ID {self._cluster_id}")
+        self._cluster_id = members.cluster_id
+        self._names = {address: name for name, address in members.addresses} | self._given
+        in_turn = dict.fromkeys((*self._addresses, *self._names))
+        self._addresses = deque(address for address in in_turn if address in self._names)
+
+    def _open_line(self) -> _Line:
+        if self._nursery.cancel_scope.cancel_called:
+            raise FinalError(_closed)
+        if self._line is None:
+            self._line = _Line(self._addresses[0])
+            self._addresses.rotate(-1)
+            self._nursery.start_soon(self._run, self._line)
+        return self._line
+
+    def _leave(self, line: _Line, why: str) -> None:
+        """End a connection. Its unanswered requests are in doubt."""
+        if line is self._line:
+            self._line = line.connection = None
+            self._failures[line.address] = why
+            line.scope.cancel()
+            line.dialled.set()
+            for waiter in line.waiters.values():
+                waiter.fail(Indeterminate(why))
+
+    def _describe_failures(self) -> str:
+        return "; ".join(f"{address}: {why}" for address, why in self._failures.items())
+
+    async def _run(self, line: _Line) -> None:
+        why = "it closed the connection"
+        try:
+            with line.scope, trio.fail_after(CONNECT_SECONDS) as handshake:
+                async with await trio.open_tcp_stream(*parse_address(line.address)) as raw:
+                    stream = await introduce(raw, self._tls, self._names[line.address])
+                    async with keep_alive(stream) as connection:
+                        await self._greet(connection)
+                        handshake.relative_deadline = float("inf")
+                        line.connection = connection
+                        line.dialled.set()
+                        await _deliver_replies(connection, line.waiters)
+        except trio.TooSlowError:
+            why = f"no answer within {CONNECT_SECONDS:g} s"
+        except (OSError, QuorumError, TypeError, ValueError, trio.BrokenResourceError) as error:
+            why = str(error) or why
+        finally:
+            self._leave(line, why)
+
+    async def _greet(self, connection: Connection) -> None:
+        connection.send((protocol.pack(0, "hello", protocol.VERSION),))
+        try:
+            (body,) = await connection.receive()
+        except (OSError, ValueError) as error:
+            raise ConnectionError(
+                "it refused this client: check the TLS settings, and see the server's log"
+            ) from error
+        self.learn(Members.from_bytes(protocol.result_of(protocol.unpack(body))))
+
+
+async def _deliver_replies(connection: Connection, waiters: dict[int, Waiter]) -> None:
+    while bodies := await connection.receive():
+        for reply in map(protocol.unpack, bodies):
+            if reply[0] in waiters:  # else its caller was cancelled
+                waiters[reply[0]].settle(reply)
+
+
+def _parse_server(text: str) -> tuple[str, str]:
+    """Return the address in `[name=]host:port`, and the name that the certificate must contain."""
+    name, _, address = text.strip().rpartition("=")
+    try:
+        host, _ = parse_address(address)
+    except ValueError as error:
+        raise ConfigError(f"a server is host:port or name=host:port: {error}") from None
+    return address, name or host
+
+
+def _closed(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
+    fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
+    return Stopped(f"this client is closed; {fate}")

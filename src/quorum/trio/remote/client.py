@@ -1,0 +1,223 @@
+"""A client of a replicated object that is not a cluster member.
+
+async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
+    await counter.do(Counter.add, 5)
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from random import Random
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+
+from attrs import frozen
+
+from quorum.core.messages import Index, Members, NodeId, Term
+from quorum.errors import Indeterminate, Overloaded, Unavailable
+from quorum.machine.commands import Path, command_of
+from quorum.net.tls import Tls
+from quorum.trio.remote import protocol
+from quorum.trio.remote.channel import Channel
+from quorum.trio.remote.methods import check_query, describe
+from quorum.trio.retry import FinalError, retry
+from quorum.trio.session import LazySession
+from quorumkit.nursery import background_tasks
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+TIMEOUT: Final = 15.0
+"""The default timeout of a call in seconds, and the longest wait for one server's reply."""
+
+
+@frozen
+class Status:
+    """The cluster as seen by a server that is in contact with the majority."""
+
+    leader: NodeId | None
+    term: Term
+    members: Members
+
+
+class _Calls:
+    """What a client shares with its parts: the connection, the session and the retry policy."""
+
+    def __init__(self, channel: Channel, root: Any, timeout: float) -> None:
+        self.channel, self.root = channel, root
+        self.seconds = min(timeout, TIMEOUT)
+        self.attempt = partial(channel.request, self.seconds)
+        self.retry: Callable[..., Awaitable[Any]] = partial(retry, random=Random(), timeout=timeout)
+        self.session = LazySession(partial(self.attempt, "propose"), Random(), timeout)
+
+
+class Client:
+    """A connection to a replicated object, or to a part of one. `connect` creates it.
+
+    Any task may use it. Calls go to one server, and are repeated at the others if that one fails.
+    All of them raise `Unavailable` after the timeout of `connect`, and `Stopped` after its block.
+    """
+
+    def __init__(self, calls: _Calls, path: Path = ()) -> None:
+        self._calls, self._path = calls, path
+
+    async def do(
+        self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
+        version = command_of(command).version
+        known = describe(self._calls.root, self._path, command)
+        request = known.encode(self._path, version, args, kwargs)
+        result: R = known.decode_result(await self._calls.session.propose(request))
+        return result
+
+    async def read(
+        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Call a method that changes nothing on a server, and return its result (linearizable).
+
+        Raises:
+            TypeError: `query` is not a public method of the class. A lambda cannot be sent.
+            CommandFailed: the method raised an exception.
+
+        """
+        return await anext(self.watch(query, *args, **kwargs))
+
+    def watch(
+        self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncIterator[R]:
+        """Iterate over the results of `read`: the current one, and each later one that differs.
+
+        Of several quick changes only the last may be seen. Results never go back in time, also if
+        the server changes. The iterator can be used again after `Unavailable`.
+        """
+        check_query(query)
+        return _Watch(self._calls, self._path, query, args, kwargs)
+
+    def part(self, choose: Callable[[Any], object]) -> Client:
+        """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
+        chosen = choose(_Fields(self._path))
+        if not isinstance(chosen, _Fields):
+            raise TypeError("`part` needs a function that returns a field of its argument")
+        return Client(self._calls, chosen())
+
+    async def status(self) -> Status:
+        """Return the leader and the members."""
+        attempt = partial(self._calls.attempt, "status")
+        leader, term, members = await self._calls.retry(attempt, writes=False)
+        status = Status(leader, term, Members.from_bytes(members))
+        self._calls.channel.learn(status.members)
+        return status
+
+    async def add_member(self, name: NodeId, address: str) -> Index:
+        """See `Server.add_member`."""
+        return await self._change("", name, address)
+
+    async def remove_member(self, name: NodeId) -> Index:
+        """See `Server.remove_member`."""
+        return await self._change(name, "", "")
+
+    async def replace_member(self, old: NodeId, new: NodeId, address: str) -> Index:
+        """See `Server.replace_member`."""
+        if not old or not new:
+            raise ValueError("a server's name must not be empty; nothing was changed")
+        return await self._change(old, new, address)
+
+    async def transfer_leadership(self, to: NodeId | None = None) -> None:
+        """See `Server.transfer_leadership`. The client finds the leader by itself."""
+        await self._calls.retry(partial(self._calls.attempt, "transfer", to or ""))
+
+    async def _change(self, old: str, new: str, address: str) -> Index:
+        in_doubt = False
+
+        async def attempt() -> Any:
+            nonlocal in_doubt
+            try:
+                return await self._calls.attempt("change", old, new, address, in_doubt)
+            except Indeterminate:
+                in_doubt = True
+                raise
+
+        index: Index = await self._calls.retry(attempt)
+        return index
+
+
+class _Watch(AsyncIterator[R], Generic[R]):
+    """Asks the servers for an answer that differs from the last one (long polling)."""
+
+    def __init__(
+        self,
+        calls: _Calls,
+        path: Path,
+        query: Callable[..., R],
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+    ) -> None:
+        self._calls = calls
+        self._query = describe(calls.root, path, query)
+        self._request = self._query.encode(path, 1, args, kwargs)
+        self._seen = b""
+
+    async def __anext__(self) -> R:
+        answer = None
+        while answer is None:
+            answer = await self._poll()
+        self._seen = protocol.digest(answer)
+        result: R = self._query.decode_result(answer)
+        return result
+
+    async def _poll(self) -> Any:
+        """Return a new answer or None. Retries do not wait for a change, so the timeout holds."""
+        calls, request = self._calls, ("read", self._request, self._seen)
+        if self._seen:
+            with suppress(Indeterminate, Overloaded, Unavailable, FinalError):
+                seconds = calls.seconds + protocol.POLL_SECONDS
+                return await calls.channel.request(seconds, *request, True)
+        return await calls.retry(partial(calls.attempt, *request, False), writes=False)
+
+
+class _Fields:
+    """Records the attributes that are read from it; a call returns their names."""
+
+    def __init__(self, path: Path) -> None:
+        self.__path = path
+
+    def __getattr__(self, name: str) -> _Fields:
+        return _Fields((*self.__path, name))
+
+    def __call__(self) -> Path:
+        return self.__path
+
+
+@asynccontextmanager
+async def connect(
+    servers: Iterable[str],
+    state_type: Any = None,
+    *,
+    tls: Tls | None = None,
+    timeout: float = TIMEOUT,  # noqa: ASYNC109 - it limits each call, not this function
+) -> AsyncIterator[Client]:
+    """Use the replicated object of a cluster (`open_replica`) without being a member.
+
+    The first call opens the connection. The client learns further addresses from the servers.
+
+    Args:
+        servers: `host:port` of one or more servers, as in their `TcpLinks`. With TLS write
+            `name=host:port`, unless the server's certificate contains the host name.
+        state_type: the type of the replicated object. It is needed only if generic classes contain
+            more than plain values, as `Dict[str, Job]` does.
+        tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
+        timeout: seconds after which a call makes no further attempt and raises `Unavailable`.
+
+    Raises:
+        ConfigError: there is no address, or one is invalid.
+
+    """
+    servers = servers.split(",") if isinstance(servers, str) else servers
+    async with background_tasks() as nursery:
+        calls = _Calls(Channel(servers, tls, nursery), state_type, timeout)
+        try:
+            yield Client(calls)
+        finally:
+            await calls.session.close()

@@ -1,0 +1,52 @@
+"""Finds the types of a method's arguments and result, for calls that cross the network."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Any, get_args, get_origin, get_type_hints
+
+from quorum.machine.commands import Command, Path, marked
+from quorum.machine.replicated_object import Replicated, part_of
+
+CACHED_MAX = 1024
+"""Methods whose converters are kept."""
+
+
+@lru_cache(CACHED_MAX)
+def describe(root: Any, path: Path, method: Callable[..., Any]) -> Command:
+    """Return the converter for a method of the part at `path`, in an object of the type `root`.
+
+    Without a type (None), the type variables of a generic class stand for plain values.
+    """
+    annotation = root
+    for name in path:
+        annotation = annotation and get_type_hints(get_origin(annotation) or annotation).get(name)
+    known = marked(method) or Command(method, method.__name__, 1, {}, 1)
+    generic = get_origin(annotation)
+    if generic is None or method.__name__ not in vars(generic):
+        return known
+    return known.of(dict(zip(generic.__parameters__, get_args(annotation), strict=True)))
+
+
+def check_query(query: Callable[..., Any]) -> None:
+    """Raise TypeError unless a server can find this query by its name."""
+    if marked(query) is not None:
+        raise TypeError(f"{query.__qualname__} is a command: use `do`; nothing was changed")
+    if not inspect.isfunction(query) or query.__name__.startswith(("_", "<")):
+        raise TypeError(
+            f"a client cannot send {query!r} to the servers: pass a public method of the "
+            f"replicated class, such as `Counter.get`"
+        )
+
+
+def find_query(machine: Replicated[Any], root: Any, name: str) -> tuple[Path, Command]:
+    """Return the path and the converter of the query `field.method`, or raise TypeError."""
+    *fields, method = name.split(".")
+    path, state = tuple(fields), machine.state
+    query = getattr(type(part_of(state, path)), method, None) if path in machine.paths else None
+    if query is None:
+        raise TypeError(f"{type(state).__name__} has no method {name!r:.100}")
+    check_query(query)
+    return path, describe(root, path, query)

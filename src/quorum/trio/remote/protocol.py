@@ -1,0 +1,82 @@
+"""The messages between a client and a server: lists of plain values, one in each frame.
+
+    request  [number, operation, argument, ...]
+    reply    [number, None, result]  or  [number, name of the error, its text]
+
+Replies come in any order. The first request is `hello`; `service` lists the other operations.
+"""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Any, Final
+
+from quorum import errors
+from quorum.machine import result_codec
+from quorum.net.client_port import BODY_BYTES_MAX
+from quorum.net.framing import frame
+
+VERSION: Final = 1
+
+POLL_SECONDS: Final = 5.0
+"""A server answers a watch after this time even if nothing has changed. The next request passes a
+read barrier again, so a client notices a server that is cut off from the majority."""
+
+_ERRORS: Final[dict[str, type[Exception]]] = {
+    kind.__name__: kind
+    for kind in (
+        errors.AppliedWithoutResult,
+        errors.ChangeRefused,
+        errors.CommandFailed,
+        errors.ConfigError,
+        errors.Indeterminate,
+        errors.Overloaded,
+        errors.SessionExpired,
+        errors.Unavailable,
+        TypeError,
+        ValueError,
+    )
+}
+
+
+def pack(*fields: object) -> bytes:
+    """Return the frame of a message; raise ValueError if it is too large."""
+    return frame(result_codec.encode(list(fields), bytes_max=BODY_BYTES_MAX))
+
+
+def unpack(body: bytes) -> list[Any]:
+    """Return the fields of a message, which begin with its number, or raise `ProtocolError`."""
+    try:
+        fields = result_codec.decode(body)
+    except ValueError as error:
+        raise errors.ProtocolError(f"a malformed message: {error}") from None
+    match fields:
+        case [int(number), *rest] if 0 <= number < 1 << 64:
+            return [number, *rest]
+        case _:
+            raise errors.ProtocolError("a message has no valid number")
+
+
+def pack_error(number: int, error: Exception) -> bytes:
+    """Return the reply to a request that failed. After an unexpected error it is in doubt."""
+    if isinstance(error, errors.NotLeader | errors.Superseded | errors.ServerRemoved):
+        error = errors.Unavailable(str(error))
+    names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
+    text = str(error)[:4096].encode(errors="replace").decode()
+    return pack(number, next(names, "Indeterminate"), text)
+
+
+def result_of(reply: list[Any]) -> Any:
+    """Return the result in a reply, or raise the error in it."""
+    match reply:
+        case [_, None, result]:
+            return result
+        case [_, str(name), str(text)] if name in _ERRORS:
+            raise _ERRORS[name](text)
+        case _:
+            raise errors.Indeterminate("the reply is malformed; the request may have happened")
+
+
+def digest(answer: bytes) -> bytes:
+    """Return what a client sends to say which answer to a watch it has already."""
+    return blake2b(answer, digest_size=16).digest()

@@ -1,0 +1,177 @@
+"""The server's side: carries out the requests of clients.
+
+Each request is one attempt. The client retries, and its session makes that safe (thesis 6.3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import cbor2
+import trio
+
+from quorum.errors import CommandFailed, ConfigError, Overloaded, ProtocolError
+from quorum.machine.replicated_object import Replicated, part_of
+from quorum.machine.session_requests import HEADER_BYTES, Request, parse
+from quorum.net.connection import Connection
+from quorum.net.tcp import TcpLinks
+from quorum.trio.remote import protocol
+from quorum.trio.remote.methods import find_query
+from quorum.trio.server import Server
+from quorumkit.nursery import background_tasks
+
+REQUEST_BYTES_MAX: Final = 128 << 20
+"""Memory for the unanswered requests of all clients. Further ones fail with `Overloaded`."""
+
+TASK_BYTES: Final = 8 << 10
+"""What a request counts for in addition to its own size."""
+
+
+def accept_clients(server: Server, links: TcpLinks, machine: Replicated[Any] | None = None) -> None:
+    """Let `quorum.connect` and `python -m quorum.members` reach a server of `open_server`.
+
+    `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
+    """
+    links.clients.serve = Service(server, machine).serve
+
+
+class Service:
+    """Serves all clients of one server."""
+
+    def __init__(self, server: Server, machine: Replicated[Any] | None) -> None:
+        self._server = server
+        self._replicated = machine
+        state = machine and machine.state
+        self._type = getattr(state, "__orig_class__", type(state))
+        self._request_bytes = 0
+
+    async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
+        """See `quorum.net.client_port.Serve`."""
+        async with background_tasks() as nursery:
+            if names is not None:
+                await self._check_member(connection, names)
+            while bodies := await connection.receive():
+                for body in bodies:
+                    nursery.start_soon(self._answer, connection, body)
+
+    async def _check_member(self, connection: Connection, names: tuple[str, ...]) -> None:
+        if {self._server.id, *self._server.statistics().members.everyone}.isdisjoint(names):
+            error = ConfigError(
+                f"the certificate for {', '.join(names) or 'no name'} is not accepted: add its "
+                f"name to `clients` in the TLS settings of the servers"
+            )
+            connection.send((protocol.pack_error(0, error),))
+            with trio.move_on_after(1):  # time for the client to read the reason
+                while await connection.receive():
+                    pass
+            raise error
+
+    async def _answer(self, connection: Connection, body: bytes) -> None:
+        number, *request = protocol.unpack(body)
+        self._request_bytes += len(body) + TASK_BYTES
+        try:
+            reply = protocol.pack(number, None, await self._perform(request))
+        except ProtocolError:
+            raise
+        except Exception as error:  # noqa: BLE001 - no request may stop the server
+            reply = protocol.pack_error(number, error)
+        finally:
+            self._request_bytes -= len(body) + TASK_BYTES
+        connection.send((reply,))
+
+    async def _perform(self, request: list[Any]) -> Any:
+        if self._request_bytes > REQUEST_BYTES_MAX:
+            raise Overloaded("too many requests of clients are pending; nothing was written")
+        server = self._server
+        match request:
+            case ["hello", protocol.VERSION]:
+                return server.statistics().members.to_bytes()
+            case ["hello", *_]:
+                raise ConfigError("the server has another protocol version: use the same release")
+            case ["propose", bytes(envelope)]:
+                return await server.propose(await self._validated(envelope))
+            case ["read", bytes(query), bytes(seen), bool(wait)]:
+                return await self._read(query, seen, protocol.POLL_SECONDS if wait else 0.0)
+            case ["status"]:
+                await server.read_barrier()
+                return server.leader, server.term, server.statistics().members.to_bytes()
+            case ["change", str(old), str(new), str(address), bool(in_doubt)]:
+                return await self._change(old, new, address, in_doubt=in_doubt)
+            case ["transfer", str(to)]:
+                return await server.transfer_leadership(to or None)
+            case _:
+                raise ProtocolError("it sent an unknown request")
+
+    @property
+    def _machine(self) -> Replicated[Any]:
+        if self._replicated is None:
+            raise TypeError("this server has no replicated object; nothing was written")
+        return self._replicated
+
+    async def _validated(self, envelope: bytes) -> bytes:
+        """Encode a command anew, as `Replica.do` would. An unknown one would stop all servers."""
+        machine = self._machine
+        if parse(envelope)[0] is not Request.COMMAND:
+            return envelope
+        name, plain = _decode_call(envelope[HEADER_BYTES:])
+        path, command = machine.find_by_name(name)
+        arguments = _convert(name, partial(command.arguments, plain))
+        if machine.in_force < command.version:  # this server may not have applied the upgrade yet
+            await self._server.read_barrier()
+        return envelope[:HEADER_BYTES] + command.encode(path, machine.in_force, (), arguments)
+
+    async def _read(self, call: bytes, seen: bytes, seconds: float) -> bytes | None:
+        """Return the query's answer once its digest is not `seen`; None after `seconds`."""
+        name, plain = _decode_call(call)
+        path, query = find_query(self._machine, self._type, name)
+        arguments = _convert(name, partial(query.arguments, plain))
+        await self._server.read_barrier()
+        with trio.move_on_after(seconds):
+            while True:
+                try:
+                    result = query.method(part_of(self._machine.state, path), **arguments)
+                except Exception as error:
+                    raise CommandFailed(f"{type(error).__name__}: {error}") from error
+                answer = query.encode_result(result)
+                if not isinstance(answer, bytes):
+                    raise TypeError(f"the result of {query} cannot be encoded")
+                if protocol.digest(answer) != seen:
+                    return answer
+                await self._server.wait_applied(self._server.applied_index + 1)
+        return None
+
+    async def _change(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
+        """Change the members, unless an earlier attempt of the client has done so."""
+        server = self._server
+        await server.read_barrier()
+        now = server.statistics()
+        if now.members.joint or now.members_index > now.commit:
+            raise Overloaded("a membership change is in progress; nothing was changed")
+        names = now.members.everyone
+        if in_doubt and old not in names and (not new or new in names):
+            return now.members_index
+        if not new:
+            return await server.remove_member(old)
+        if not old:
+            return await server.add_member(new, address)
+        return await server.replace_member(old, new, address)
+
+
+def _decode_call(data: bytes) -> tuple[str, dict[str, Any]]:
+    match _convert("the call", partial(cbor2.loads, data)):
+        case [str(name), dict(arguments)]:
+            return name, arguments
+        case _:
+            raise TypeError("a call consists of a name and arguments; nothing was written")
+
+
+def _convert(name: str, convert: Callable[[], Any]) -> Any:
+    try:
+        return convert()
+    except Exception as error:
+        raise TypeError(
+            f"the server cannot read the arguments of {name}, {error!r:.200}; nothing was "
+            f"written: use the same class as the servers"
+        ) from error

@@ -1,0 +1,252 @@
+"""Clients that are not cluster members, over TCP."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+import trio
+from attrs import define, field, frozen
+
+import quorum
+from benchmarks.cluster import free_ports
+from quorum import aio, blocking, command, members
+from quorum.batteries import Change, Changes, Counter, Dict, Leases
+from quorum.machine.commands import encode
+from quorum.net import client_port
+from quorum.net.framing import frame
+from quorum.trio.remote import protocol, service
+from tests.quorum.net.test_tls import Issuer
+
+CONFIG = quorum.Config(heartbeat=0.03, election_timeout=0.3)
+
+
+@frozen
+class Job:
+    size: int
+
+
+@define
+class App:
+    total: int = 0
+    jobs: Dict[tuple[int, int], Job] = field(factory=Dict)
+    leases: Leases[str] = field(factory=Leases)
+
+    @command
+    def add(self, number: int) -> int:
+        self.total += number
+        return self.total
+
+    @command
+    def divide(self, by: int) -> None:
+        self.total //= by
+
+    @command(since=2)
+    def reset(self) -> None:
+        self.total = 0
+
+    def get(self) -> int:
+        return self.total
+
+    def inverse(self) -> float:
+        return 1 / self.total
+
+
+class Servers:
+    def __init__(self, nursery):
+        self.ports = dict(zip("abcd", free_ports(4), strict=True))
+        self.at = {name: f"127.0.0.1:{port}" for name, port in self.ports.items()}
+        self.replicas, self.scopes, self._nursery = {}, {}, nursery
+
+    async def start(self, names, *, join=False, tls=None):
+        first = quorum.Members(names, addresses=[(name, self.at[name]) for name in names])
+        for name in names:
+            await self._nursery.start(self._serve, name, quorum.Members() if join else first, tls)
+
+    async def _serve(self, name, first, tls, task_status):
+        links = quorum.TcpLinks(name, "test", listen=("127.0.0.1", self.ports[name]), tls=tls)
+        storage = quorum.MemoryStorage(members=first)
+        opening = quorum.open_replica(name, App(), storage=storage, links=links, config=CONFIG)
+        with trio.CancelScope() as self.scopes[name]:
+            async with opening as self.replicas[name]:
+                task_status.started()
+                await trio.sleep_forever()
+
+
+@pytest.fixture
+async def servers(nursery):
+    return Servers(nursery)
+
+
+async def test_commands_and_watches_survive_the_loss_of_the_only_known_server(servers, nursery):
+    """It is the leader, and stops with commands in flight. Each is applied once."""
+    await servers.start("abc")
+    leader = await servers.replicas["a"].server.wait_leader()
+    results, seen = [], []
+
+    async def add():
+        for _ in range(10):
+            results.append(await client.do(App.add, 1))
+            if len(results) == 35:
+                servers.scopes[leader].cancel()
+
+    async with quorum.connect([servers.at[leader]]) as client, trio.open_nursery() as tasks:
+        for _ in range(10):
+            tasks.start_soon(add)
+        async for total in client.watch(App.get):
+            seen.append(total)
+            if total >= 100:
+                break
+
+    assert sorted(results) == list(range(1, 101))
+    assert seen == sorted(set(seen))
+    with pytest.raises(quorum.Stopped, match="client is closed"):
+        await client.read(App.get)
+
+
+async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypatch):
+    """Every command and change is carried out, loses its connection, and is then repeated."""
+    await servers.start("a")
+    perform, cut = service.Service._perform, []
+
+    async def lossy(self, request):
+        result = await perform(self, request)
+        if request[0] in ("propose", "change") and request[:4] not in cut:
+            cut.append(request[:4])
+            raise quorum.ProtocolError("cut by the test")
+        return result
+
+    monkeypatch.setattr(service.Service, "_perform", lossy)
+    async with quorum.connect(servers.at["a"]) as client:
+        assert [await client.do(App.add, 1) for _ in range(3)] == [1, 2, 3]
+        await client.add_member("d", servers.at["d"])
+        assert (await client.status()).members.learners == ("d",)
+
+
+async def test_mistakes_of_a_client_stop_no_server(servers):
+    """In the log an unknown command or argument would stop all of them."""
+
+    class Other:
+        @command
+        def add(self, text: str) -> None: ...
+
+    await servers.start("a")
+    async with quorum.connect(servers.at["a"]) as client:
+        with pytest.raises(TypeError, match="App has no command 'put'"):
+            await client.do(Dict.put, "a", 1)
+        with pytest.raises(TypeError, match="cannot read the arguments of add"):
+            await client.do(Other.add, "one")
+        with pytest.raises(ValueError, match="version 2"):
+            await client.do(App.reset)
+        with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):
+            await client.do(App.divide, 0)
+        with pytest.raises(quorum.CommandFailed, match="ZeroDivisionError"):
+            await client.read(App.inverse)
+        with pytest.raises(TypeError, match="pass a public method"):
+            await client.read(lambda app: app.total)
+        with pytest.raises(TypeError, match="has no method"):
+            await client.part(lambda app: app.total).read(Counter.get)
+        with pytest.raises(TypeError, match="is a command"):
+            await client._calls.attempt("read", encode(App.add, 1), b"", False)
+        for message in (frame(b"text"), protocol.pack(1, "unknown"), protocol.pack(-1, "status")):
+            async with await trio.open_tcp_stream("127.0.0.1", servers.ports["a"]) as raw:
+                await (await client_port.introduce(raw, None, "")).send_all(message)
+                with suppress(trio.BrokenResourceError):
+                    assert not any(b"".join([data async for data in raw]))  # keepalives at most
+        assert await client.read(App.get) == 0
+
+
+async def test_a_client_with_the_type_gets_typed_values(servers):
+    """Both ends fill in the type variables of a generic part."""
+    await servers.start("a")
+    async with quorum.connect(servers.at["a"], App) as client:
+        jobs = client.part(lambda app: app.jobs)
+        await jobs.do(Dict.put, (1, 2), Job(3))
+        assert await jobs.read(Dict.get, (1, 2)) == Job(3)
+
+
+async def test_a_minority_answers_no_read_and_names_the_missing_voters(servers):
+    """The error has the reason of each server."""
+    await servers.start("abc")
+    async with quorum.connect(servers.at["a"], timeout=1.0) as client:
+        await servers.replicas["a"].do(App.add, 1)
+        for name in "bc":
+            servers.scopes[name].cancel()
+        server = servers.replicas["a"].server
+        while server.leader or len(server.statistics().silent) < 2:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        with pytest.raises(quorum.Unavailable, match=r"majority.* no answer from b, c"):
+            await client.read(App.get)
+
+
+async def test_a_client_stays_with_its_cluster(servers):
+    """Its session would mean another client's in another cluster."""
+    for name in "ab":
+        await servers.start(name)
+        await servers.replicas[name].do(App.add, 1)
+    async with quorum.connect([servers.at["a"], servers.at["b"]], timeout=2.5) as client:
+        await client.do(App.add, 1)
+        servers.scopes["a"].cancel()
+        with pytest.raises(quorum.Unavailable, match="not a member of the cluster with ID"):
+            await client.do(App.add, 1)
+
+
+async def test_tls_admits_members_and_listed_clients_only(servers, tmp_path):
+    """The client checks the server's name, too."""
+    issuer = Issuer(tmp_path)
+    own = issuer.issue("a")
+    await servers.start("a", tls=quorum.Tls(own.certificate, own.key, own.authority, ["app"]))
+
+    async def read(tls, name="a", seconds=0.3):
+        async with quorum.connect(f"{name}={servers.at['a']}", tls=tls, timeout=seconds) as client:
+            return await client.read(App.get)
+
+    assert await read(own, seconds=30) == await read(issuer.issue("app"), seconds=30) == 0
+    for tls, name, why in (
+        (issuer.issue("other"), "a", "add its name to `clients`"),
+        (issuer.issue("app", authority=issuer.foreign), "a", "TLS"),
+        (None, "a", "TLS"),
+        (own, "b", "not for b"),
+    ):
+        with pytest.raises(quorum.Unavailable, match=why):
+            await read(tls, name)
+
+
+async def test_the_command_line_changes_members_through_any_server(servers, capsys):
+    """Also through the server that it removes."""
+    await servers.start("abc")
+    await servers.start("d", join=True)
+
+    async def run(through, *arguments):
+        return await trio.to_thread.run_sync(members.main, [servers.at[through], *arguments])
+
+    assert await run("a", "transfer", "b") == 0
+    assert await run("c", "replace", "c", "d", servers.at["d"]) == 0
+    assert await run("a", "remove", "x") == 1
+    assert "nothing was changed" in capsys.readouterr().err
+    assert await run("d", "list") == 0
+    assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
+
+
+async def test_threads_and_asyncio_watch_a_key_expire(servers, monkeypatch):
+    """The watch outlasts several polls. Neither client uses a `with` block."""
+    monkeypatch.setattr(protocol, "POLL_SECONDS", 0.05)
+    await servers.start("a")
+
+    def in_thread():
+        client = blocking.connect(servers.at["a"]).open()
+        leases = client.part(lambda app: app.leases)
+        change = next(Changes(leases, after=leases.do(Leases.put, "k", "v", 0.2)))
+        client.close()
+        return change, asyncio.run(in_asyncio())
+
+    async def in_asyncio():
+        client = await aio.connect(servers.at["a"]).open()
+        leases = client.part(lambda app: app.leases)
+        change = await anext(Changes(leases, after=await leases.do(Leases.put, "k", "v", 0.2)))
+        await client.close()
+        return change
+
+    expected = Change(2, "expired", "k", "v"), Change(4, "expired", "k", "v")
+    assert await trio.to_thread.run_sync(in_thread) == expected
