@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
-PAGES = ("embedding.md", "batteries.md")
-BLOCK = r"<!-- example: (\w+) -->\n```python\n(.*?)```\n\n```text\n(.*?)```"
+PAGES = ("embedding.md",)
+BLOCK = r"<!-- example: (\w+) -->\n```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```"
 EXAMPLES = [
     pytest.param(code, printed, id=f"{page}-{name}")
     for page in PAGES

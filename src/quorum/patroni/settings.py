@@ -1,0 +1,50 @@
+"""Reads the section `quorum` of Patroni's configuration file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from quorum.config import Config
+from quorum.errors import ConfigError
+from quorum.net.tls import Tls
+from quorum.settings import Settings
+from quorumkit.settings import make
+
+RAFT: Final = {
+    "heartbeat": 0.25,
+    "election_timeout": 0.75,
+    "disk_grace": 5.0,
+    "snapshot_entries": 1000,
+    "tail_entries": 200,
+}
+"""Defaults for a small state and a few writes per second: little idle work, and a short log."""
+
+_FROM_PATRONI: Final = {"namespace", "scope", "loop_wait", "patronictl", "ttl", "retry_timeout"}
+"""Settings that Patroni copies into the section, besides `name`."""
+
+
+def server_settings(section: Mapping[str, Any]) -> Settings:
+    """Return the settings of this node's Raft server, or raise `ConfigError`."""
+    found = {key: value for key, value in section.items() if key not in _FROM_PATRONI}
+    found.setdefault("cluster", section.get("scope"))
+    raft = found.get("raft") or {}
+    raft = RAFT | raft if isinstance(raft, dict) else raft
+    found["raft"] = make(Config, raft, "quorum.raft", error=ConfigError)
+    found["tls"] = tls_settings(section)
+    settings: Settings = make(Settings, found, "the section quorum", error=ConfigError)
+    return settings
+
+
+def tls_settings(section: Mapping[str, Any]) -> Tls | None:
+    """Return the certificate files if there are any, or raise `ConfigError`."""
+    tls = section.get("tls")
+    return None if tls is None else make(Tls, tls, "quorum.tls", error=ConfigError)
+
+
+def server_addresses(section: Mapping[str, Any]) -> list[str]:
+    """Return the members as `quorum.connect` takes them, or raise `ConfigError`."""
+    members = section.get("members")
+    if not isinstance(members, Mapping) or not members:
+        raise ConfigError("quorum.members must list each server as `name: host:port`")
+    return [f"{name}={address}" for name, address in members.items()]
