@@ -14,8 +14,7 @@ class Config:
     """Timing, limits and options of a server. Give all servers of a cluster the same.
 
     Start with `Config.lan()`, which has the defaults, or `Config.wan()`, and change single settings
-    with `attrs.evolve`. Times are in seconds, sizes in bytes. If you change a size, give the
-    `Config` to `TcpLinks` as well, because the sizes limit its messages. An invalid setting raises
+    with `attrs.evolve`. Times are in seconds, sizes in bytes. An invalid setting raises
     `ConfigError`, which names the setting and its range.
 
     Args:
@@ -62,6 +61,9 @@ class Config:
         snapshot_bytes: payload bytes that are applied between two snapshots, if that happens first.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
             behind needs no snapshot. Fewer are kept if they exceed `snapshot_bytes`.
+        catch_up_bytes_max: memory for older entries that a leader keeps beyond `tail_entries`,
+            because a follower needs them after the snapshot that it is receiving. It should exceed
+            what is written while a snapshot is sent and restored.
 
     """
 
@@ -85,6 +87,7 @@ class Config:
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
+    catch_up_bytes_max: int = 1 << 30
 
     def __attrs_post_init__(self) -> None:
         for attribute in fields(type(self)):
@@ -137,6 +140,7 @@ _COUNTS = (
     "pending_max",
     "snapshot_entries",
     "snapshot_bytes",
+    "catch_up_bytes_max",
 )
 
 

@@ -117,7 +117,8 @@ def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
     addresses = {**dict(before.addresses), **dict(members.addresses)}
     kept = tuple(pair for pair in addresses.items() if pair[0] in members.voters)
     layout = Layout(directory, owner.node, owner.cluster)
-    return Plan(layout, found, before, index, evolve(members, addresses=kept))
+    after = evolve(members, addresses=kept, cluster_id=before.cluster_id)
+    return Plan(layout, found, before, index, after)
 
 
 def describe(plan: Plan) -> Iterator[str]:

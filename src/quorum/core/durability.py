@@ -21,6 +21,9 @@ from quorum.core.effects import Send
 from quorum.core.events import Ticket
 from quorum.core.messages import Index
 
+HELD_MAX = 4096
+"""Messages that wait for the disk. If it stalls, the oldest are dropped, as a network may do."""
+
 
 @define
 class _Write:
@@ -68,6 +71,8 @@ class DurabilityGate:
     def hold(self, ticket: Ticket, send: Send) -> None:
         """Hold a message until the write with this ticket is durable."""
         self._held.append((ticket, send))
+        if len(self._held) > HELD_MAX:
+            self._held.popleft()
 
     def release(self) -> list[Send]:
         """Remove and return the messages whose writes are durable.

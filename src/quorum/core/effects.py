@@ -46,6 +46,12 @@ class Refusal(Enum):
     """Install the newer release on every member and learner first; see `Statistics.versions`."""
     PASSED = "the cluster is at a later version already"
     """A cluster cannot be downgraded."""
+    NO_TAKEOVER = "the target was told to take over, but did not become leader in time"
+    """It may still do so: check which server leads."""
+    NO_MAJORITY = "too many of these voters have lost their disks or have never answered"
+    """Start them, and wait until they have caught up."""
+    TOO_LARGE = "the configuration is too large"
+    """Use fewer servers, or shorter names and addresses."""
     UNFIT = "the server named cannot do this"
     """The request is invalid, such as a transfer to a non-voter or a configuration without
     voters."""

@@ -84,7 +84,9 @@ def own_vote_durable(state: State) -> None:
         _count(state)
 
 
-def on_request_vote(state: State, sender: NodeId, request: RequestVote) -> None:
+def on_request_vote(
+    state: State, sender: NodeId, request: RequestVote, server_id: ServerId = ""
+) -> None:
     """Receiver's side of RequestVote (Figure 2; §5.4.1 for what "up-to-date" means)."""
     # "If the logs have last entries with different terms, then the log with the later term is more
     # up-to-date. If the logs end with the same term, then whichever log is longer [...]"
@@ -110,7 +112,8 @@ def on_request_vote(state: State, sender: NodeId, request: RequestVote) -> None:
         if promised:
             return
         become_follower(state, request.term, None, f"{sender} campaigns in term {request.term}")
-    may_vote = state.vote == sender or (state.vote is None and not promised)
+    is_repeated = (state.vote, state.vote_server_id) == (sender, server_id)
+    may_vote = is_repeated or (state.vote is None and not promised)
     granted = (
         request.term == state.term
         and up_to_date
@@ -119,7 +122,7 @@ def on_request_vote(state: State, sender: NodeId, request: RequestVote) -> None:
     )
     if granted:
         if state.vote is None:
-            state.vote = sender
+            state.vote, state.vote_server_id = sender, server_id
             state.hard_changed = True
         state.restart_election_timer()
     state.send(sender, VoteReply(state.term, granted))
@@ -143,7 +146,7 @@ def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: Ser
     if reply.term > state.term:
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")
         return
-    if not state.log.members.counts(sender, server_id):
+    if not state.log.members.may_vote(sender, server_id):
         return  # the configuration does not name this server ID for the voter
     asking = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
     # A granted pre-vote carries the voter's own term, which may be behind ours.

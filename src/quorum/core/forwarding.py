@@ -64,7 +64,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
         return
     if state.leader != state.id:
         refusal = Refusal.NOT_LEADER
-    elif state.transfer is not None:
+    elif state.is_handing_over:
         refusal = Refusal.TRANSFERRING
     elif state.overloaded:
         refusal = Refusal.OVERLOADED

@@ -14,13 +14,15 @@ configuration holds both. From these rules everything else follows:
    comes from the disk that the configuration names for this voter. The number of votes that make a
    majority stays the same.
 3. **Another disk under the same name.** When a voter has been silent for an election timeout, and
-   another disk answers under its name, the leader changes the configuration twice: first no disk
-   counts for this voter, then the new one does. In each step two majorities of the old and of the
-   new configuration share a voter whose disk is the same in both. So what was committed is known to
-   a majority without the lost disk before the new one counts, and one step never replaces one disk
-   by another. The new disk may count before it has caught up: it acknowledges only what it has.
+   another disk answers under its name, that disk receives the log like a learner. When it has
+   caught up, the leader changes the configuration twice: first no disk counts for this voter, then
+   the new one does. In each step any majorities of the old and of the new configuration share a
+   disk, which would not be true if one step replaced one disk by another.
 4. **No second bootstrap.** A server with an empty log that hears from a founded cluster takes no
    part in the bootstrap of another one. It waits for the leader to send it the log.
+5. **Logs of different bootstraps never mix,** although they have the same indexes and terms. A
+   server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
+   discards its log when its leader's log has another ID.
 """
 
 from __future__ import annotations
@@ -30,30 +32,80 @@ from hashlib import sha256
 from attrs import evolve
 
 from quorum.core.effects import Report
+from quorum.core.majority import won
 from quorum.core.membership import append_configuration
-from quorum.core.messages import ClusterId, Identity, NodeId, ServerId
+from quorum.core.messages import (
+    AppendEntries,
+    AppendReply,
+    ClusterId,
+    Identity,
+    InstallSnapshot,
+    Message,
+    NodeId,
+    RequestVote,
+    ServerId,
+    VoteReply,
+)
 from quorum.core.progress import Progress
+from quorum.core.roles import become_follower
 from quorum.core.state import State
 
 CLUSTER_ID_DIGITS = 16
 """Hexadecimal digits of a cluster ID: two of a billion clusters share one with a chance of 3 %."""
 
 
-def is_from_our_cluster(state: State, sender: Identity) -> bool:
-    """Whether to process a message of this sender: not if both clusters are known and differ."""
-    ours, theirs = state.identity.cluster_id, sender.cluster_id
-    if not theirs or theirs == ours:
+def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> bool:
+    """Return whether the sender's cluster allows this message to be processed (rules 4 and 5)."""
+    if not state.identity.cluster_id:
+        note_cluster(state)  # an earlier event of this step may have changed the log
+    ours = state.identity.cluster_id
+    if is_same_bootstrap(state, origin):
         return True
-    if not ours:
-        state.known_cluster = theirs
-    return not ours
+    if ours and origin.cluster_id:
+        text = f"ignores {sender} of the cluster with ID {origin.cluster_id}; its own ID is {ours}"
+        state.warn("other_cluster", text)
+        return False
+    if origin.cluster_id:
+        _note_existing_cluster(state, sender, origin.cluster_id)
+    match message:
+        case AppendReply():
+            return not message.match
+        case AppendEntries() | InstallSnapshot():
+            return not ours
+        case RequestVote() if ours:  # the refusal tells the candidate that a cluster exists
+            state.send(sender, VoteReply(state.term, granted=False, pre_vote=message.pre_vote))
+            return False
+        case _:
+            return isinstance(message, RequestVote | VoteReply)
+
+
+def is_same_bootstrap(state: State, origin: Identity) -> bool:
+    """Return whether the sender's log has the same cluster ID as this server's, or both none."""
+    ours = state.identity
+    return (origin.cluster_id or origin.proposed_id) == (ours.cluster_id or ours.proposed_id)
+
+
+def _note_existing_cluster(state: State, sender: NodeId, cluster_id: ClusterId) -> None:
+    if state.log.last_index == 0 and state.log.members.voters and not state.known_cluster:
+        text = (
+            f"has an empty log, and {sender} belongs to the cluster with ID {cluster_id}. It does "
+            f"not bootstrap another cluster, and waits until that cluster's leader sends it the log"
+        )
+        state.out.append(Report("rejoining", text, warning=False))
+        become_follower(state, state.term, None, "the cluster exists already")
+    state.known_cluster = cluster_id
 
 
 def note_cluster(state: State) -> None:
-    """Remember which cluster this server belongs to, as soon as its bootstrap was committed."""
-    ours, cluster_id = state.identity, state.log.members.cluster_id
-    if cluster_id and not ours.cluster_id and state.is_founded:
+    """Take the cluster ID from the log. It is final as soon as the bootstrap is committed."""
+    ours = state.identity
+    if ours.cluster_id:
+        return
+    cluster_id = state.log.members.cluster_id
+    if cluster_id and state.is_founded:
         state.identity = Identity(ours.server_id, cluster_id)
+    elif cluster_id != ours.proposed_id:
+        state.identity = Identity(ours.server_id, proposed_id=cluster_id)
 
 
 def found(state: State) -> None:
@@ -127,19 +179,30 @@ def update_server_ids(state: State) -> None:
     old voters, which it needs as well, guards against two leaders that name different ones.
     """
     members = state.log.members
-    if not members.cluster_id or state.transfer is not None:
+    if not members.cluster_id or state.is_handing_over:
         return
-    settled = state.commit >= max(state.term_start, state.log.members_index)
-    ids = dict(members.server_ids)
-    state.disks_changed = False
+    settled, ids = state.is_settled, dict(members.server_ids)
+    if settled or ids:  # its own disk is missing if it is being added, or after `quorum.recover`
+        ids.setdefault(state.id, state.identity.server_id)
+    state.disks_changed = not ids
     for name, peer in state.peers.items():
         known = ids.get(name, "")
         if peer.server_id in (known, "") or not members.is_voter(name):
             continue
-        if settled and known:
+        if settled and known and peer.caught_up and _has_majority(state):
             del ids[name]
-        elif not known and (settled or name not in (members.outgoing or members.voters)):
+        elif ids and not known and (settled or name not in (members.outgoing or members.voters)):
             ids[name] = peer.server_id
         state.disks_changed = True
     if ids != dict(members.server_ids):
         append_configuration(state, evolve(members, server_ids=ids.items()))
+
+
+def _has_majority(state: State) -> bool:
+    """Return whether the disks that count and answer are a majority.
+
+    If not, the missing disk stays in the configuration: only its return can revive the cluster.
+    """
+    since = state.now - state.config.election_timeout
+    answers = {name: peer.counts and peer.contact > since for name, peer in state.peers.items()}
+    return won(state.log.members, {**answers, state.id: True})

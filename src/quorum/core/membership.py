@@ -1,4 +1,4 @@
-"""Changes of the cluster's members by joint consensus (§6), and of its leader (thesis 3.10).
+"""Membership changes by joint consensus (§6).
 
 A configuration takes effect as soon as it is in the log, and is a function of the log
 (`Log.members`): truncation rolls it back, a snapshot replaces it. A change of voters goes through
@@ -19,19 +19,20 @@ from typing import TypeAlias
 from attrs import evolve
 
 from quorum.core import forwarding
-from quorum.core.effects import Admit, Answer, Refusal
-from quorum.core.events import MembersProposed, TransferRequested
+from quorum.core.codec import MEMBERS_BYTES_MAX
+from quorum.core.effects import Admit, Refusal
+from quorum.core.events import MembersProposed
 from quorum.core.messages import (
+    ID_LENGTH_MAX,
     Index,
     Kind,
     Members,
     NodeId,
     RequestVote,
     ServerId,
-    TimeoutNow,
 )
 from quorum.core.progress import Progress
-from quorum.core.state import State, Transfer
+from quorum.core.state import State
 
 Pair: TypeAlias = tuple[NodeId, str]
 
@@ -46,13 +47,35 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.expected is not None and event.expected != log.members_index:
         state.refuse(event.tag, Refusal.CONFLICT)
-    elif log.members.joint or state.commit < max(state.term_start, log.members_index):
+    elif log.members.joint or not state.is_settled:
         state.refuse(event.tag, Refusal.CHANGE_PENDING)
     elif not event.members.voters:
         state.refuse(event.tag, Refusal.UNFIT)
+    elif not _can_count_majority(state, event.members.voters):
+        state.refuse(event.tag, Refusal.NO_MAJORITY)
+    elif _largest_size(_towards(log.members, event.members)) > MEMBERS_BYTES_MAX:
+        state.refuse(event.tag, Refusal.TOO_LARGE)
     else:
         first = append_members(state, _towards(log.members, event.members))
         state.out.append(Admit(event.tag, first, state.term))
+
+
+def _can_count_majority(state: State, voters: tuple[NodeId, ...]) -> bool:
+    """Return whether these voters have a majority without present voters whose disks do not count.
+
+    Such a disk is named only after the change is committed, so the change must not depend on it.
+    """
+    present = state.log.members.voters
+    lost = [name for name, peer in state.peers.items() if name in present and not peer.counts]
+    return 2 * len({*voters} - {*lost}) > len(voters)
+
+
+def _largest_size(members: Members) -> int:
+    """Return the bytes to which a configuration can grow by server IDs and promotions."""
+    names, longest = members.everyone, "0" * ID_LENGTH_MAX
+    ids = [(name, longest) for name in names]
+    grown = evolve(members, voters=names, outgoing=names, cluster_id=longest, server_ids=ids)
+    return len(grown.to_bytes())
 
 
 def _towards(old: Members, new: Members) -> Members:
@@ -78,9 +101,9 @@ def append_members(state: State, members: Members) -> Index:
     """Append a configuration, with the disks of its voters as far as they are known."""
     current = state.log.members
     ids = dict(current.server_ids)
-    if current.cluster_id:
+    if ids and not current.joint:  # C_new keeps the disks that have committed C_old,new
         for name, peer in state.peers.items():
-            if peer.server_id:
+            if peer.server_id and not current.is_voter(name):
                 ids.setdefault(name, peer.server_id)
     voters = {*members.voters, *members.outgoing}
     named = evolve(members, cluster_id=current.cluster_id, server_ids=_of(voters, ids.items()))
@@ -117,7 +140,7 @@ def _new_progress(state: State, server_id: ServerId) -> Progress:
 def leave_joint(state: State) -> None:
     """Append C_new once C_old,new is committed, even if another leader began the change (§6)."""
     log = state.log
-    if log.members.joint and state.commit >= max(state.term_start, log.members_index):
+    if log.members.joint and state.is_settled:
         kept = {*log.members.voters, *log.members.learners}
         addresses = _of(kept, log.members.addresses)
         append_members(state, evolve(log.members, outgoing=(), addresses=addresses))
@@ -130,7 +153,7 @@ def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
     round"; when one has taken less than an election timeout, the server will not hold up the
     cluster as a voter.
     """
-    if name not in state.log.members.joining or peer.match < peer.goal:
+    if (peer.counts and name not in state.log.members.joining) or peer.match < peer.goal:
         return
     if peer.goal:
         peer.caught_up = state.now - peer.goal_set < state.config.election_timeout
@@ -152,8 +175,8 @@ def promote_learners(state: State) -> None:
         for name, peer in state.peers.items()
         if name in members.joining and peer.caught_up and peer.contact > since
     )
-    if ready and state.commit >= max(state.term_start, state.log.members_index):
-        voters = (*members.voters, *ready)
+    if ready and state.is_settled:
+        voters = {*members.voters, *ready}
         append_members(state, _towards(members, evolve(members, voters=voters)))
 
 
@@ -167,14 +190,14 @@ def may_lead(state: State) -> bool:
     log = state.log
     if log.last_index == 0 and state.known_cluster:
         return False  # no second bootstrap: see `quorum.core.identity`
-    if has_vote(log.members, state):
-        return True
+    if log.members.is_voter(state.id):
+        return has_vote(log.members, state)
     return log.members_index > state.commit and has_vote(log.members_before, state)
 
 
 def has_vote(members: Members, state: State) -> bool:
     """Whether this server is a voter, and the configuration names its disk."""
-    return members.is_voter(state.id) and members.counts(state.id, state.identity.server_id)
+    return members.may_vote(state.id, state.identity.server_id)
 
 
 def has_removed(state: State, candidate: NodeId, request: RequestVote) -> bool:
@@ -193,42 +216,3 @@ def is_removed(state: State) -> bool:
     """Whether this leader is not in the committed configuration, and so must step down (§6)."""
     members = state.log.members
     return not members.is_voter(state.id) and state.commit >= state.log.members_index
-
-
-def on_transfer_requested(state: State, event: TransferRequested) -> None:
-    """Start a leadership transfer, and refuse proposals while the target catches up."""
-    if not state.is_leader:
-        state.refuse(event.tag, Refusal.NOT_LEADER)
-    elif state.transfer is not None:
-        state.refuse(event.tag, Refusal.TRANSFERRING)
-    elif event.to == state.id and event.to in state.log.members.voters:
-        state.out.append(Answer(event.tag, state.commit))
-    elif event.to not in state.log.members.voters or not state.peers[event.to].counts:
-        state.refuse(event.tag, Refusal.UNFIT)
-    else:
-        deadline = state.now + state.config.election_timeout
-        state.transfer = Transfer(event.to, event.tag, deadline)
-
-
-def pursue_transfer(state: State) -> None:
-    """Send TimeoutNow once the successor's log "matches the leader's" (thesis 3.10); or give up."""
-    transfer = state.transfer
-    if transfer is None:
-        return
-    peer = state.peers.get(transfer.to)
-    if peer is None or state.now >= transfer.deadline:
-        state.transfer = None
-        state.refuse(transfer.tag, Refusal.UNFIT)
-    elif not transfer.sent and peer.match == state.log.last_index:
-        transfer.sent = state.timeout_now_sent = True
-        state.send(transfer.to, TimeoutNow(state.term))
-
-
-def settle_transfer(state: State) -> None:
-    """Answer a pending leadership transfer after stepping down."""
-    if state.transfer is not None:
-        transfer, state.transfer = state.transfer, None
-        if transfer.sent:
-            state.out.append(Answer(transfer.tag, state.commit))
-        else:
-            state.refuse(transfer.tag, Refusal.NOT_LEADER)

@@ -34,6 +34,15 @@ Index: TypeAlias = int
 Term: TypeAlias = int
 """Raft's logical clock (§5.1); the first election is held in term 1."""
 
+NUMBER_MAX = 1 << 62
+"""The highest term or snapshot index that a server accepts. It leaves room to count in 64 bits."""
+
+NAME_BYTES_MAX = 255
+"""UTF-8 bytes in the name of a server or cluster."""
+
+ID_LENGTH_MAX = 32
+"""Characters in a server ID or cluster ID."""
+
 
 class Kind(IntEnum):
     """The type of an entry; one byte in the `kinds` column."""
@@ -119,12 +128,30 @@ def read_version(payload: bytes) -> int:
     return version
 
 
+def check_name(name: object) -> None:
+    """Raise ValueError unless this can be the name of a server."""
+    if not (isinstance(name, str) and name.strip() and name.isprintable()):
+        raise ValueError(
+            f"{name!r:.100} is not a server name: use printable text that is not empty"
+        )
+    if len(name.encode()) > NAME_BYTES_MAX:
+        raise ValueError(f"the server name {name!r:.40} is longer than {NAME_BYTES_MAX} bytes")
+
+
 def _sorted_names(names: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    return tuple(sorted(names))
+    seen: set[NodeId] = set()
+    for name in names:
+        check_name(name)
+        if name in seen:
+            raise ValueError(f"the server {name!r} is listed twice: list each server once")
+        seen.add(name)
+    return tuple(sorted(seen))
 
 
 def _sorted_pairs(pairs: Iterable[Iterable[str]]) -> tuple[tuple[NodeId, str], ...]:
-    return tuple(sorted((name, address) for name, address in pairs))
+    found = [(name, value) for name, value in pairs]
+    _sorted_names(name for name, _ in found)
+    return tuple(sorted(found))
 
 
 @frozen
@@ -139,6 +166,8 @@ class Members:
     The leader fills in `cluster_id` and `server_ids` (see `quorum.core.identity`). Leave them out
     when you ask for a change of members. They do not count when configurations are compared, so you
     can compare the one in force with the one that you asked for.
+
+    A name that is empty, or appears twice in one list, raises `ValueError`.
     """
 
     voters: tuple[NodeId, ...] = field(default=(), converter=_sorted_names)
@@ -167,11 +196,20 @@ class Members:
         return name in self.voters or name in self.outgoing
 
     def counts(self, name: NodeId, server_id: ServerId) -> bool:
-        """Whether votes and acknowledgements of this voter count when they come from this disk.
+        """Return whether this is the disk whose answers count for this voter.
 
-        Before the bootstrap all disks count, as in the paper.
+        Before the bootstrap, and after `quorum.recover`, no disk is named yet, and all count.
         """
-        return not self.cluster_id or (name, server_id) in self.server_ids
+        return not self.server_ids or (name, server_id) in self.server_ids
+
+    def may_vote(self, name: NodeId, server_id: ServerId) -> bool:
+        """Return whether this disk takes part in elections as this voter.
+
+        A voter that is being added may vote before its disk is named, because only a leader can
+        name it. That is safe: a majority of the old voters is needed as well.
+        """
+        is_added = self.joint and name not in self.outgoing and name not in dict(self.server_ids)
+        return self.is_voter(name) and (is_added or self.counts(name, server_id))
 
     def to_bytes(self) -> bytes:
         """The payload of a `Kind.MEMBERS` entry: canonical JSON, readable in a journal's dump."""
@@ -237,6 +275,8 @@ class Identity:
     server_id: ServerId = ""
     cluster_id: ClusterId = ""
     """Empty as long as the sender does not know that its cluster has been founded."""
+    proposed_id: ClusterId = ""
+    """Until then, the cluster ID in the sender's log, if it has one."""
 
 
 ANONYMOUS = Identity()

@@ -61,7 +61,9 @@ class Progress:
     version: int = 0
     """The highest version of commands that its machine understands; 0: it has not said so yet."""
     snapshot: Index = 0
-    """SNAPSHOT: the index of the snapshot on its way."""
+    """The index of the last snapshot that was sent to it; 0 when it has caught up since."""
+    snapshot_round: int = -1
+    """The round in which that snapshot arrived. Rejections up to this round are out of date."""
     server_id: ServerId = ""
     """The disk that answers, or the one of the configuration as long as none has."""
     counts: bool = True

@@ -17,8 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, assert_never
 
-from attrs import frozen
-
 from quorum.config import Config
 from quorum.core import (
     election,
@@ -28,11 +26,13 @@ from quorum.core import (
     readiness,
     reads,
     replication,
+    screening,
     snapshots,
+    transfer,
     versions,
 )
 from quorum.core.durability import DurabilityGate
-from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore, Role
+from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum.core.events import (
     Applied,
     Compacted,
@@ -52,16 +52,13 @@ from quorum.core.events import (
     TransferRequested,
     UpgradeProposed,
 )
-from quorum.core.lease import lease_end
 from quorum.core.log import Log
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
-    ClusterId,
     Forward,
     ForwardReply,
     Identity,
-    Index,
     InstallSnapshot,
     Kind,
     Members,
@@ -70,7 +67,6 @@ from quorum.core.messages import (
     ReadIndex,
     ReadIndexReply,
     RequestVote,
-    ServerId,
     Term,
     TimeoutNow,
     VoteReply,
@@ -79,57 +75,15 @@ from quorum.core.messages import (
 from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received
 from quorum.core.state import State
+from quorum.core.statistics import Statistics, statistics_of
 
 if TYPE_CHECKING:
     from random import Random
 
+__all__ = ["APPLY_AHEAD_MAX", "Raft", "Statistics"]
+
 APPLY_AHEAD_MAX = 16_384
 """The limit on entries that were passed to the state machine but are not applied yet."""
-
-
-@frozen
-class Statistics:
-    """The state of a server, for monitoring and tests."""
-
-    id: NodeId
-    role: Role
-    term: Term
-    vote: NodeId | None
-    leader: NodeId | None
-    commit: Index
-    cluster_commit: Index
-    """The highest commit index that a leader has reported; it may be beyond the local log."""
-    applied: Index
-    first_index: Index
-    last_index: Index
-    last_term: Term
-    snapshot_index: Index
-    durable: Index
-    members: Members
-    members_index: Index
-    match: tuple[tuple[NodeId, Index], ...]
-    """When leading: how far each follower's log is known to equal ours."""
-    contacts: tuple[tuple[NodeId, float], ...]
-    """When leading: when each follower last answered, on the clock of `step`."""
-    lease_end: float
-    """When leading with leases (`Config.lease_drift`): until when reads need no messages, on the
-    same clock; minus infinity without a lease."""
-    uncommitted_bytes: int
-    version: int
-    """The state machine version of the newest committed entry or snapshot."""
-    versions: tuple[tuple[NodeId, int], ...]
-    """When leading: the highest version that each follower supports; 0 if unknown."""
-    caught_up: bool
-    """True once the state machine has caught up with the commit index since the server started
-    or last received a snapshot."""
-    removed: bool
-    """The other servers have removed this one from the cluster."""
-    silent: tuple[NodeId, ...]
-    """Voters that do not answer; empty while a leader is known, unless it is this server."""
-    server_id: ServerId
-    """Identifies this server's data directory."""
-    cluster_id: ClusterId
-    """Identifies the cluster; empty before its bootstrap."""
 
 
 class Raft:
@@ -191,11 +145,12 @@ class Raft:
         state = self._state
         if state.is_leader:
             deadline = min(state.heartbeat_deadline, state.commit_notice)
-            return min(deadline, state.transfer.deadline) if state.transfer else deadline
-        if not state.asked and not state.forwarded:
-            return state.election_deadline
-        asked = (*state.asked.values(), *state.forwarded.values())
-        return min([state.election_deadline, *[question.deadline for question in asked]])
+        elif not state.asked and not state.forwarded:
+            deadline = state.election_deadline
+        else:
+            asked = (*state.asked.values(), *state.forwarded.values())
+            deadline = min([state.election_deadline, *[question.deadline for question in asked]])
+        return min(deadline, state.transfer.deadline) if state.transfer else deadline
 
     @property
     def identity(self) -> Identity:
@@ -210,8 +165,8 @@ class Raft:
         state = self._state
         match event:
             case Received():
-                if identity.is_from_our_cluster(state, event.identity):
-                    self._receive(event.sender, event.message, event.identity.server_id)
+                if screening.admits(state, event.sender, event.message, event.identity):
+                    self._receive(event.sender, event.message, event.identity)
             case Persisted():
                 state.gate.persisted_up_to(event.ticket)
                 election.own_vote_durable(state)
@@ -227,7 +182,7 @@ class Raft:
             case UpgradeProposed():
                 versions.on_upgrade_proposed(state, event)
             case TransferRequested():
-                membership.on_transfer_requested(state, event)
+                transfer.on_transfer_requested(state, event)
             case Compacted():
                 snapshots.on_compacted(state, event.mark)
             case NotCompacted():
@@ -240,18 +195,17 @@ class Raft:
             case PartReceived():
                 on_part_received(state, event.peer)
             case SnapshotArrived():
-                self._notice_term(event.sender, event.term)
-                snapshots.on_snapshot_arrived(state, event)
+                self._receive_snapshot(event)
             case SnapshotSent():
                 snapshots.on_snapshot_sent(state, event)
             case _ as never:
                 assert_never(never)
 
-    def _receive(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
-        state = self._state
+    def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
+        state, server_id = self._state, origin.server_id
         match message:
             case RequestVote():
-                election.on_request_vote(state, sender, message)
+                election.on_request_vote(state, sender, message, server_id)
                 return
             case VoteReply():
                 election.on_vote_reply(state, sender, message, server_id)
@@ -263,6 +217,8 @@ class Raft:
             self._reject_stale(sender, message)
             return
         match message:
+            case AppendEntries() if not identity.is_same_bootstrap(state, origin):
+                replication.on_other_bootstrap(state, sender, message)
             case AppendEntries():
                 replication.on_append_entries(state, sender, message)
             case AppendReply():
@@ -272,7 +228,7 @@ class Raft:
             case ReadIndex():
                 reads.on_read_index(state, sender, message)
             case Forward():
-                if message.kind is Kind.COMMAND:
+                if message.kind is Kind.COMMAND or state.leader != state.id:
                     forwarding.on_forward(state, sender, message)
                 else:
                     self._on_forwarded_change(sender, message)
@@ -284,6 +240,13 @@ class Raft:
                 reads.on_read_index_reply(state, message)
             case _ as never:
                 assert_never(never)
+
+    def _receive_snapshot(self, event: SnapshotArrived) -> None:
+        message = InstallSnapshot(event.term, event.round, event.mark)
+        origin = Identity(cluster_id=event.mark.members.cluster_id)
+        if screening.admits(self._state, event.sender, message, origin):
+            self._notice_term(event.sender, event.term)
+            snapshots.on_snapshot_arrived(self._state, event)
 
     def _on_forwarded_change(self, sender: NodeId, message: Forward) -> None:
         """Treat a follower's request like one of our own, and send it the answer."""
@@ -350,13 +313,15 @@ class Raft:
             if state.disks_changed:
                 identity.update_server_ids(state)
             membership.promote_learners(state)
-            membership.pursue_transfer(state)
             reads.start_early_reads(state)
             replication.replicate(state)
             reads.confirm(state)
-            if membership.is_removed(state):
-                become_follower(state, state.term, None, "removed from the cluster")
-                state.removed = state.id not in state.log.members.everyone
+        if state.transfer is not None:
+            transfer.pursue(state, state.transfer)
+        if state.is_leader and membership.is_removed(state):
+            transfer.hand_over(state)
+            become_follower(state, state.term, None, "removed from the cluster")
+            state.removed = state.id not in state.log.members.everyone
         identity.note_cluster(state)
         if not state.caught_up:
             readiness.note_catching_up(state)
@@ -416,33 +381,4 @@ class Raft:
 
     def statistics(self) -> Statistics:
         """Return the current state, for monitoring and tests."""
-        state = self._state
-        log = state.log
-        return Statistics(
-            id=state.id,
-            role=state.role,
-            term=state.term,
-            vote=state.vote,
-            leader=state.leader,
-            commit=state.commit,
-            cluster_commit=max(state.commit, state.leader_commit),
-            applied=state.applied,
-            first_index=log.first,
-            last_index=log.last_index,
-            last_term=log.last_term,
-            snapshot_index=log.mark.index,
-            durable=state.gate.durable,
-            members=log.members,
-            members_index=log.members_index,
-            match=tuple((name, peer.match) for name, peer in state.peers.items()),
-            contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
-            lease_end=lease_end(state) if state.is_leader else float("-inf"),
-            uncommitted_bytes=state.uncommitted_bytes,
-            version=log.version_at(state.commit),
-            versions=tuple((name, peer.version) for name, peer in state.peers.items()),
-            caught_up=state.caught_up,
-            removed=state.removed,
-            silent=readiness.silent_voters(state),
-            server_id=state.identity.server_id,
-            cluster_id=log.members.cluster_id,
-        )
+        return statistics_of(self._state)

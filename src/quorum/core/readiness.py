@@ -32,6 +32,10 @@ def fall_behind(state: State) -> None:
 
 def note_vote_reply(state: State, sender: NodeId, reply: VoteReply) -> None:
     """Remember who answers, and whether the others have removed us."""
+    members = state.log.members
+    if not members.is_voter(sender):
+        return
+    state.answered = {name: at for name, at in state.answered.items() if members.is_voter(name)}
     state.answered[sender] = state.now
     if reply.removed and not state.removed:
         state.removed = True

@@ -37,7 +37,7 @@ def on_proposed(state: State, event: Proposed) -> None:
             forwarding.forward(state, state.leader, event)
         else:
             state.refuse(event.tag, Refusal.NOT_LEADER)
-    elif state.transfer is not None:
+    elif state.is_handing_over:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif state.overloaded:
         state.refuse(event.tag, Refusal.OVERLOADED)
@@ -52,8 +52,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     state.leader_commit = max(state.leader_commit, message.commit)
     log, entries = state.log, message.entries
     if entries.first <= state.commit:
-        # Every later leader has our committed entries (Leader Completeness), so skip them. This
-        # also avoids looking up entries that were compacted.
+        # Skip committed entries: `screening` has compared them with this log.
         if entries.last < state.commit:
             entries = Entries(state.commit + 1)
         else:
@@ -98,6 +97,17 @@ def follow(state: State, leader: NodeId) -> None:
     state.restart_election_timer()
 
 
+def on_other_bootstrap(state: State, sender: NodeId, message: AppendEntries) -> None:
+    """Handle AppendEntries when no entry here can match the leader's (`identity`, rule 5)."""
+    if message.previous_index > 0:
+        follow(state, sender)
+        state.send(sender, state.reply(message.round, None))
+        return
+    if message.entries and state.log.last_index:
+        _truncate(state, 1)
+    on_append_entries(state, sender, message)
+
+
 def _truncate(state: State, start: Index) -> None:
     assert start > state.commit, "a committed entry is never overwritten (State Machine Safety)"
     state.log.truncate(start)
@@ -124,7 +134,11 @@ def on_append_reply(
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             peer.matched(reply.match)
             membership.watch_learner(state, sender, peer)
-    elif peer.mode is Mode.SNAPSHOT or reply.hint_index < peer.match:
+    elif (
+        peer.mode is Mode.SNAPSHOT
+        or reply.hint_index < peer.match
+        or reply.round <= peer.snapshot_round
+    ):
         pass  # a stale, reordered reply
     elif reply.hint_index < peer.next - 1 or peer.next < state.log.first:
         # "If AppendEntries fails because of log inconsistency: decrement nextIndex and retry", by
@@ -224,13 +238,14 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
-    """Send the snapshot to a peer that needs compacted entries (§7).
+    """Send the snapshot that has replaced the entries that the peer needs (§7).
 
-    An unresponsive peer gets no snapshot until it answers a heartbeat.
+    If the peer is silent, or still receives an earlier snapshot, try again at the next heartbeat.
     """
-    if state.now - peer.contact >= state.config.election_timeout:
+    if name in state.sending or state.now - peer.contact >= state.config.election_timeout:
         peer.paused = True
         return
     mark = state.log.mark
     peer.await_snapshot(mark.index)
+    state.sending[name] = None
     state.out.append(SendSnapshot(name, state.term, state.round, mark))

@@ -42,7 +42,6 @@ def _step_down(state: State) -> None:
     state.leader = None
     reads.refuse_all(state)
     state.founding = False
-    membership.settle_transfer(state)
     state.peers = {}
     state.deferred = ()
     state.seen_forwards.clear()

@@ -17,6 +17,12 @@ from quorum.core.progress import Mode
 from quorum.core.replication import follow
 from quorum.core.state import State
 
+ENTRY_BYTES = 64
+"""Memory that an entry needs besides its payload."""
+
+CATCH_UP_TIMEOUTS = 60
+"""Election timeouts for which entries are kept for a silent follower: it may be busy restoring."""
+
 
 def take_if_due(state: State) -> None:
     """Order a snapshot when the log since the last one is long or large enough, or on request."""
@@ -24,10 +30,7 @@ def take_if_due(state: State) -> None:
         return
     if state.applying >= state.snapshot_due:
         state.snapshot_due = _next_turn(state)
-    is_due = (
-        state.applying >= state.snapshot_due
-        or state.unsnapshotted_bytes >= state.config.snapshot_bytes
-    )
+    is_due = state.applying >= state.snapshot_due or _is_large(state)
     # On request the same state is saved again: its file may be damaged.
     if state.snapshot_requested or (is_due and state.applying > state.log.mark.index):
         state.snapshotting, state.snapshot_requested = True, False
@@ -41,10 +44,48 @@ def _next_turn(state: State) -> Index:
     A snapshot of a large state is expensive. So the servers take turns: in each interval of
     `snapshot_entries` entries, each server has an index of its own.
     """
-    interval, servers = state.config.snapshot_entries, state.log.members.everyone
-    turn = interval * servers.index(state.id) // len(servers) if state.id in servers else 0
+    interval = state.config.snapshot_entries
+    turn = _share(state, interval)
     intervals = (state.log.mark.index - turn) // interval + 1
     return intervals * interval + turn
+
+
+def _is_large(state: State) -> bool:
+    """Return whether the applied bytes call for a snapshot. Each server has its own threshold."""
+    left = state.config.snapshot_bytes - state.unsnapshotted_bytes
+    spread = state.config.snapshot_bytes // 2
+    return left <= spread and left <= _share(state, spread)
+
+
+def _share(state: State, whole: int) -> int:
+    """Return this server's place when all servers are spread evenly from 0 to `whole`."""
+    servers = state.log.members.everyone
+    return whole * servers.index(state.id) // len(servers) if state.id in servers else 0
+
+
+def entries_needed(state: State, stop: Index, tail: int) -> int:
+    """Return how many entries before `stop` to keep: the tail, or more for a follower.
+
+    A follower that receives a snapshot needs all entries after it. If they were dropped meanwhile,
+    it would need the next snapshot, and under load it would never catch up.
+    """
+    log, config, keep = state.log, state.config, tail
+    since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
+    for peer in state.peers.values():
+        if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
+            peer.snapshot = 0
+        start = max(peer.snapshot, peer.match) + 1
+        if peer.snapshot and peer.contact > since and log.first <= start < stop:
+            size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
+            if size <= config.catch_up_bytes_max:
+                keep = max(keep, stop - start)
+            else:
+                text = (
+                    "drops entries that a follower needs after its snapshot, so it needs another "
+                    "one: raise catch_up_bytes_max or snapshot_rate"
+                )
+                state.warn("catch_up_failed", text)
+    return keep
 
 
 def on_compacted(state: State, mark: SnapshotMark) -> None:
@@ -56,10 +97,9 @@ def on_compacted(state: State, mark: SnapshotMark) -> None:
         keep = min(config.tail_entries, stop - log.first)
         while log.size(stop - keep, stop) > config.snapshot_bytes:
             keep //= 2
-        log.compact(mark, keep)
+        log.compact(mark, entries_needed(state, stop, keep))
         state.out.append(Trim(mark, log.first, log.base_term))
-    if state.snapshot_requested:
-        take_if_due(state)
+    take_if_due(state)
 
 
 def on_not_compacted(state: State, mark: SnapshotMark) -> None:
@@ -87,7 +127,8 @@ def on_snapshot_arrived(state: State, event: SnapshotArrived) -> None:
         return
     follow(state, event.sender)
     if mark.index > state.commit:
-        if state.log.term_at(mark.index) == mark.term:
+        is_same_cluster = mark.members.cluster_id == state.log.members.cluster_id
+        if is_same_cluster and state.log.term_at(mark.index) == mark.term:
             # "If existing log entry has same index and term as snapshot's last included entry,
             # retain log entries following it". The entries before it match too, so they stay.
             state.commit = mark.index
@@ -110,7 +151,9 @@ def _install(state: State, mark: SnapshotMark) -> None:
 
 def on_snapshot_sent(state: State, event: SnapshotSent) -> None:
     """Resume replication to a follower after its snapshot transfer has ended."""
+    state.sending.pop(event.to, None)
     peer = state.peers.get(event.to)
     if peer is not None and peer.mode is Mode.SNAPSHOT:
         peer.probe(event.mark.index + 1 if event.ok else peer.match + 1)
+        peer.snapshot_round = state.round if event.ok else -1
         peer.paused = not event.ok  # after a failure the next heartbeat is soon enough

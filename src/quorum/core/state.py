@@ -19,7 +19,7 @@ from attrs import define, field
 
 from quorum.config import Config
 from quorum.core.durability import DurabilityGate
-from quorum.core.effects import Announce, Effect, Refusal, Refuse, Role, Send
+from quorum.core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum.core.events import Tag
 from quorum.core.log import Log
 from quorum.core.messages import (
@@ -32,6 +32,7 @@ from quorum.core.messages import (
     Kind,
     Message,
     NodeId,
+    ServerId,
     SnapshotMark,
     Term,
 )
@@ -41,6 +42,15 @@ if TYPE_CHECKING:
     from random import Random
 
 _LEADER = Role.LEADER  # each step asks several times, and Python 3.11 looks up enum members slowly
+
+UNCOMMITTED_ENTRIES_MAX = 1 << 19
+"""Entries that wait for a majority. Empty commands are not limited by their bytes."""
+
+STAMP_MAX = (1 << 64) - 1
+"""The cluster clock stops at the highest value that a log can store."""
+
+WARNING_SECONDS = 60.0
+"""The least time between two warnings of the same kind."""
 
 
 @define
@@ -72,6 +82,7 @@ class Transfer:
     to: NodeId
     tag: Tag
     deadline: float
+    term: Term
     sent: bool = False
 
 
@@ -89,6 +100,8 @@ class State:
     """currentTerm"""
     vote: NodeId | None
     """votedFor"""
+    vote_server_id: ServerId = ""
+    """The disk of that candidate, unless this server has restarted since it voted."""
     log: Log
     """log[]"""
     gate: DurabilityGate
@@ -149,6 +162,8 @@ class State:
     # Readiness (see `readiness`)
     answered: dict[NodeId, float] = field(factory=dict)
     """When each voter last answered a request for its vote."""
+    warned: dict[str, float] = field(factory=dict)
+    """When each kind of warning was last given."""
     removed: bool = False
     """Another server has committed a configuration without us."""
     caught_up: bool = False
@@ -179,6 +194,8 @@ class State:
     # Snapshots
     snapshotting: bool = False
     """A `Snapshot` was ordered, and neither `Compacted` nor `NotCompacted` has come yet."""
+    sending: dict[NodeId, None] = field(factory=dict)
+    """Peers to which a snapshot is being sent. A transfer can outlast the term that began it."""
     snapshot_requested: bool = False
     snapshot_due: Index = 0
     """The next snapshot is due when this entry is applied. Computed again when that happens."""
@@ -279,6 +296,12 @@ class State:
         leader = self.known_leader
         self.out.append(Refuse(tag, reason, leader if leader != self.id else None))
 
+    def warn(self, event: str, text: str) -> None:
+        """Have a warning logged, unless one of this kind was logged recently."""
+        if self.now >= self.warned.get(event, float("-inf")) + WARNING_SECONDS:
+            self.warned[event] = self.now
+            self.out.append(Report(event, text))
+
     def announce(self, *, always: bool = False) -> None:
         """Emit `Announce` if the role, term or leader has changed."""
         role = Role.CANDIDATE if self.founding else self.role
@@ -296,7 +319,7 @@ class State:
     def stamp(self) -> int:
         """Cluster time, in milliseconds; leaders only."""
         elapsed = int((self.now - self.clock_origin) * 1000)
-        return max(self.log.last_stamp, self.clock_base + elapsed)
+        return max(self.log.last_stamp, min(self.clock_base + elapsed, STAMP_MAX))
 
     @property
     def is_founded(self) -> bool:
@@ -316,7 +339,20 @@ class State:
     @property
     def overloaded(self) -> bool:
         """True if the uncommitted entries exceed `Config.uncommitted_bytes_max`."""
-        return self.uncommitted_bytes >= self.config.uncommitted_bytes_max
+        return (
+            self.uncommitted_bytes >= self.config.uncommitted_bytes_max
+            or self.log.last_index - self.commit >= UNCOMMITTED_ENTRIES_MAX
+        )
+
+    @property
+    def is_handing_over(self) -> bool:
+        """True if this leader accepts no commands, so that its successor has the whole log."""
+        return self.transfer is not None or not self.log.members.is_voter(self.id)
+
+    @property
+    def is_settled(self) -> bool:
+        """True if this leader has committed its configuration, and an entry of its own term."""
+        return self.commit >= max(self.term_start, self.log.members_index)
 
     @property
     def stalled(self) -> bool:

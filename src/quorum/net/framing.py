@@ -14,7 +14,8 @@ import zlib
 from quorum.errors import ProtocolError
 
 FRAME_BYTES_MAX = 80 << 20
-"""The largest frame body in bytes; `quorum.net.wire.frame_bytes_max` is the usual limit."""
+"""The largest frame body in bytes. No setting lowers it: a server must accept every entry that
+another server has accepted, whatever its own limits for commands are."""
 
 _FRAME = struct.Struct("<II")
 

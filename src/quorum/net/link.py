@@ -22,7 +22,10 @@ class Receiver(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """The server ID and cluster ID that the link sends in each handshake."""
+        """The sender's identity, which the link delivers with each message.
+
+        It changes while the server joins or bootstraps a cluster, and never afterwards.
+        """
         ...
 
     def received(self, events: Sequence[Received]) -> None:

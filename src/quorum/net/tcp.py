@@ -22,7 +22,7 @@ import trio
 from quorum.config import Config
 from quorum.core.effects import Send
 from quorum.core.events import Received
-from quorum.core.messages import Identity, InstallSnapshot, Message, NodeId
+from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, Message, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
 from quorum.log import tell
 from quorum.net import snapshot_transfer as transfer
@@ -40,8 +40,17 @@ from quorum.net.connection import (
 from quorum.net.framing import FRAME_BYTES_MAX, FrameReader, frame
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer
-from quorum.net.tls import Tls
-from quorum.net.wire import Hello, Purpose, decode, encode, frame_bytes_max
+from quorum.net.tls import Tls, certificate_names
+from quorum.net.wire import (
+    Hello,
+    Purpose,
+    decode,
+    decode_hello,
+    encode,
+    encode_hello,
+    frame_bytes_max,
+    is_hello,
+)
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
 from quorumkit.certificates import certificate_names
@@ -79,7 +88,7 @@ class TcpLinks:
         addresses: where peers listen (`host:port`). The link also learns the addresses in each new
             configuration (`Members.addresses`). Those given here replace the ones that the server
             finds on its disk when it starts, so that a whole cluster can move.
-        config: the same as the server's; its sizes limit the frames that are accepted.
+        config: the same as the server's.
         tls: with it both ends of each connection prove their names, and the traffic is encrypted.
             Either all servers use it, or none.
         snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
@@ -111,8 +120,7 @@ class TcpLinks:
                 f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
                 f"{transfer.RATE_MIN}, or None"
             )
-        self._frame_limit = frame_bytes_max(config)
-        if self._frame_limit == FRAME_BYTES_MAX:
+        if frame_bytes_max(config) == FRAME_BYTES_MAX:
             raise ConfigError(
                 f"command_bytes_max and message_bytes_max must leave room within a frame of "
                 f"{FRAME_BYTES_MAX} bytes"
@@ -139,6 +147,10 @@ class TcpLinks:
         self._receiver: Receiver | None = None
         self._nursery: trio.Nursery | None = None
         self._address: str | None = None
+        self._identity = ANONYMOUS
+        """This server's identity as its connections know it."""
+        self._identity_frames: list[bytes] = []
+        """Once that has changed, the `Hello` that says so. It may have changed in a handshake."""
         self._accepted = 0
         self._snapshots = 0
         self._snapshot_rate = snapshot_rate
@@ -167,7 +179,7 @@ class TcpLinks:
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """See `Link.run`."""
-        self._receiver = receiver
+        self._receiver, self._identity, self._identity_frames = receiver, receiver.identity, []
         for name, address in self._addresses.items():
             self.learn(name, address)
         listeners = await self._open_listeners()
@@ -185,6 +197,8 @@ class TcpLinks:
 
     def send(self, sends: Sequence[Send]) -> None:
         """See `Link.send`."""
+        if self._receiver is not None and self._receiver.identity is not self._identity:
+            self._announce_identity()
         frames: dict[NodeId, list[bytes]] = {}
         message: Message | None = None
         encoded = b""
@@ -199,6 +213,14 @@ class TcpLinks:
                 self._log_unknown(name)
             elif not peer.send(batch):
                 self._dial_if_needed(peer)
+
+    def _announce_identity(self) -> None:
+        hello = self._hello(Purpose.MESSAGES)
+        self._identity, self._identity_frames = hello.identity, [frame(encode_hello(hello))]
+        for peer in self._peers.values():
+            peer.forget_waiting()  # these frames belong to the earlier identity
+            for connection in peer.connections:
+                connection.send(self._identity_frames)
 
     async def send_snapshot(
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
@@ -271,10 +293,10 @@ class TcpLinks:
     async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello(Purpose.MESSAGES)
         if self._tls is None:
-            return raw, *await welcome(raw, ours, limit=self._frame_limit)
+            return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
         stream = await self._tls.accept(raw)
         names = certificate_names(stream)
-        return stream, *await welcome(stream, ours, limit=self._frame_limit, names=names)
+        return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, names=names)
 
     def _hello(self, purpose: Purpose) -> Hello:
         assert self._receiver is not None, "the server runs"
@@ -320,11 +342,21 @@ class TcpLinks:
             part_received=lambda: receiver.part_received(name),
             notice_seconds=self._heartbeat,
         )
+        if self._identity_frames:
+            connection.send(self._identity_frames)
         peer.opened(connection)
         try:
             with connection.scope:
                 while bodies := await connection.receive():
-                    receiver.received([Received(name, decode(body), identity) for body in bodies])
+                    events = []
+                    for body in bodies:
+                        if is_hello(body):
+                            identity = decode_hello(
+                                body, ours=self._hello(Purpose.MESSAGES)
+                            ).identity
+                        else:
+                            events.append(Received(name, decode(body), identity))
+                    receiver.received(events)
             if connection.scope.cancelled_caught:
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")
@@ -418,10 +450,10 @@ class TcpLinks:
         ours = self._hello(purpose)
         stream: Stream = raw
         if self._tls is None:
-            hello, reader = await greet(raw, ours, limit=self._frame_limit)
+            hello, reader = await greet(raw, ours, limit=FRAME_BYTES_MAX)
         else:
             stream = await self._tls.dial(raw, peer.name)
-            hello, reader = await greet(stream, ours, limit=self._frame_limit, magic=b"")
+            hello, reader = await greet(stream, ours, limit=FRAME_BYTES_MAX, magic=b"")
         if hello.sender != peer.name:
             assert peer.address is not None, "this server dialled it"
             where = format_address(peer.address)

@@ -13,6 +13,7 @@ the follower's disk. Memory stays within a small multiple of the frame, and a fr
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 from enum import IntEnum
@@ -34,6 +35,8 @@ from quorum.core.codec import (
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
     ANONYMOUS,
+    ID_LENGTH_MAX,
+    NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
     Entries,
@@ -56,9 +59,6 @@ from quorum.net.framing import FRAME_BYTES_MAX
 
 VERSION = 3
 """The protocol version. Servers of different versions refuse each other in the handshake."""
-
-NAME_BYTES_MAX = 255
-"""UTF-8 bytes in the name of a server or cluster."""
 
 CHUNK_BYTES_MAX = 1 << 20
 """Payload bytes in one `SnapshotChunk`."""
@@ -101,6 +101,7 @@ _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY = 9, 10
 _HELLO, _CHUNK = 0x40, 0x41  # the first two bytes of a Hello are the same in all versions
 
+_ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
 _APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQd")
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQId")
@@ -112,7 +113,7 @@ _READ_INDEX_BODY = struct.Struct("<BBQQ")
 _READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
-_HELLO_BODY = struct.Struct("<BBBBBBB")
+_HELLO_BODY = struct.Struct("<BBBBBBBB")
 _CHUNK_BODY = struct.Struct("<BBQQ")
 
 
@@ -249,6 +250,8 @@ def _read_forward(data: bytes) -> Forward:
     run = unpack(data[_FORWARD_BODY.size :])
     if run.first != 1 or any(run.kinds) or any(run.terms) or any(run.stamps) or not run:
         raise ValueError("forwarded requests must not have a log position")
+    if len(run) > COMMANDS_MAX or len(data) > FRAME_BYTES_MAX - _APPEND_ENTRIES_BODY.size:
+        raise ValueError("the forwarded commands are too many or too large to be replicated")
     if kind != Kind.COMMAND:
         (payload,) = run.payloads
         _READ_CHANGE[kind](payload)
@@ -279,12 +282,17 @@ _READERS: dict[int, Callable[[bytes], Message]] = {
 
 def encode_hello(hello: Hello) -> bytes:
     """The body of a handshake's frame; ProtocolError if a name is longer than allowed."""
-    ids = hello.identity.server_id, hello.identity.cluster_id
+    ids = hello.identity.server_id, hello.identity.cluster_id, hello.identity.proposed_id
     texts = [text.encode() for text in (hello.cluster, hello.sender, *ids)]
     if max(map(len, texts)) > NAME_BYTES_MAX or not all(texts[:2]):
         raise ProtocolError(f"a name is of 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
     lengths = map(len, texts)
     return _HELLO_BODY.pack(hello.version, _HELLO, hello.purpose, *lengths) + b"".join(texts)
+
+
+def is_hello(data: bytes) -> bool:
+    """Return whether this body is a `Hello`. A server repeats it when its identity changes."""
+    return len(data) > 1 and data[1] == _HELLO
 
 
 def decode_hello(data: bytes, *, ours: Hello) -> Hello:
@@ -307,6 +315,10 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
         raise ProtocolError(f"the first frame is not a handshake: {error}") from error
     if type_ != _HELLO or edges[-1] != len(data) or not all(lengths[:2]):
         raise ProtocolError("the first frame is not a handshake: it has the wrong type or length")
+    if not all(map(_ID.fullmatch, ids)):
+        raise ProtocolError(
+            f"an ID in the handshake is not of up to {ID_LENGTH_MAX} letters or digits"
+        )
     if hello.cluster != ours.cluster:
         raise WrongCluster(
             f"{hello.sender} belongs to cluster {hello.cluster!r}, this server to "
@@ -345,7 +357,7 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 
 def frame_bytes_max(config: Config) -> int:
-    """The longest body that a server with these settings sends: what its peers should accept."""
+    """Return the size of the longest body that a server with these settings sends."""
     payload = max(config.message_bytes_max, config.command_bytes_max, CHUNK_BYTES_MAX)
     # An entry takes 5 bytes, plus 24 if all terms and stamps differ. In a `Forward` they do not.
     columns = max(32 * config.entries_max, 5 * COMMANDS_MAX)

@@ -164,6 +164,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
                 "too many bytes wait for a majority (uncommitted_bytes_max); nothing was written: "
                 "back off, then retry"
             )
+        case Refusal.NO_TAKEOVER:
+            return ChangeRefused(f"{refusal.reason.value}; check which server leads, then retry")
         case Refusal.UNKNOWN:
             return Indeterminate(
                 "the request was forwarded to the leader, which has not answered: it may have "
@@ -173,6 +175,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             Refusal.CHANGE_PENDING
             | Refusal.CONFLICT
             | Refusal.UNFIT
+            | Refusal.NO_MAJORITY
+            | Refusal.TOO_LARGE
             | Refusal.TOO_OLD
             | Refusal.PASSED
         ):

@@ -270,7 +270,7 @@ class Pending:
         if self._gathered:
             group = self._gathered[-1]
             if (
-                len(group.commands) + entries <= self._config.entries_max
+                len(group.commands) + entries <= min(self._config.entries_max, COMMANDS_MAX)
                 and group.size + size <= self._config.message_bytes_max
             ):
                 group.size += size

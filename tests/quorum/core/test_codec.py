@@ -147,7 +147,9 @@ def test_arbitrary_marks_raise_value_error_only(data: bytes) -> None:
         unpack_mark(data)
 
 
-@pytest.mark.parametrize("mark", [SnapshotMark(-1), SnapshotMark(members=Members(("x" * 70_000,)))])
+@pytest.mark.parametrize(
+    "mark", [SnapshotMark(-1), SnapshotMark(members=Members(addresses=[("a", "x" * 70_000)]))]
+)
 def test_a_mark_that_does_not_fit_is_refused(mark: SnapshotMark) -> None:
     """A mark that could not be decoded is not encoded."""
     with pytest.raises(ValueError):

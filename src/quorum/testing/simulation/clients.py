@@ -87,6 +87,8 @@ class Call:
     """The refusal, if the call was refused."""
     outcome: Outcome = Outcome.OPEN
     returned: float = float("inf")
+    calls_at_return: int = 0
+    """The number of calls that had been made when it ended."""
     result: Any = None
     index: Index = 0
 
@@ -305,16 +307,19 @@ class Clients:
                 self._close(placed.pop(index)[1], Outcome.UNKNOWN, float("inf"))
 
     def history(self) -> list[Operation]:
-        """Return the history for the linearizability checker, without the failed calls."""
+        """Return the calls that may have happened, for the linearizability checker.
+
+        Sequence numbers order them, because a return and the next call can have the same time.
+        """
         return [
             Operation(
                 call.key,
-                call.invoked,
-                call.returned,
+                2 * number + 1,
+                2 * call.calls_at_return if call.outcome is Outcome.OK else float("inf"),
                 call.unique,
                 call.result if call.outcome is Outcome.OK else None,
             )
-            for call in self.calls
+            for number, call in enumerate(self.calls)
             if call.outcome is not Outcome.FAILED and not call.stale and not call.opening
         ]
 
@@ -333,6 +338,7 @@ class Clients:
             outcome = Outcome.UNKNOWN if call.unsure else Outcome.FAILED
             now, result = float("inf") if call.unsure else now, None
         call.outcome, call.returned, call.result = outcome, now, result
+        call.calls_at_return = len(self.calls)
         kind = "session" if call.opening else "read" if call.unique is None else "write"
         self.counts[kind] += 1
         self.counts[outcome.value] += 1

@@ -23,6 +23,8 @@ TIMED = (
     "slow links",
     "transfer",
     "members",
+    "wiped disk",
+    "second bootstrap",
 )
 """Faults and operator actions that happen at random times. The others have a probability per
 message."""
@@ -120,4 +122,5 @@ def draw_config(random: Random) -> Config:
         uncommitted_bytes_max=random.choice((1 << 10, 64 << 20)),
         snapshot_entries=random.choice((3, 10, 40, 100_000)),
         tail_entries=random.choice((0, 2, 10)),
+        catch_up_bytes_max=random.choice((500, 1 << 30)),
     )

@@ -79,7 +79,7 @@ class View:
 class Invariants:
     """The global observer. The simulation calls its methods as events happen."""
 
-    disks: Mapping[NodeId, SimulatedDisk]
+    disks: dict[NodeId, SimulatedDisk]
     commands: Mapping[Index, Entries] = Factory(dict)
     """All applied commands by index, for messages about diverging states."""
     views: dict[NodeId, View] = Factory(dict)
@@ -89,9 +89,11 @@ class Invariants:
     committed: list[tuple[Term, Chain]] = Factory(lambda: [(0, 0)])
     """The global committed log, by index."""
     commits: list[tuple[float, Index]] = Factory(lambda: [(0.0, 0)])
-    """The true time at which each commit index was first reached."""
+    """When (true time) anybody first knew how much to be committed."""
+    lost_disks: list[tuple[NodeId, SimulatedDisk]] = Factory(list)
+    """Disks that were wiped, with their last content."""
     _leaders: dict[Term, NodeId] = Factory(dict)
-    _votes: dict[tuple[NodeId, Term], NodeId] = Factory(dict)
+    _votes: dict[tuple[NodeId, str, Term], NodeId] = Factory(dict)
     _terms: dict[NodeId, Term] = Factory(dict)
     """The newest durable term of each server, whatever its disk says later."""
     _tips: list[tuple[Term, Index]] = Factory(list)
@@ -111,7 +113,7 @@ class Invariants:
         recovered = self.disks[name].load()
         if recovered.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} forgot term {self._terms[name]}")
-        vote = self._votes.get((name, recovered.term))
+        vote = self._votes.get((name, self.disks[name].server_id, recovered.term))
         if vote is not None and recovered.vote != vote:
             raise Violation("Vote durability", f"{name} forgot its vote for {vote}")
         log = Log.recovered(self.ledger, recovered)
@@ -123,13 +125,21 @@ class Invariants:
         """The server stopped: it answers no reads, whatever lease it held."""
         self.views[name].lease_end = float("-inf")
 
+    def wiped(self, name: NodeId, empty: SimulatedDisk) -> None:
+        """Note that a stopped server has got an empty disk."""
+        self.lost_disks.append((name, self.disks[name]))
+        self.disks[name] = empty
+        self._terms.pop(name, None)
+
     def synced(self, name: NodeId, order: Persist) -> None:
         """A write of this server has become durable (at a sync, or by luck before a crash)."""
         if order.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} went back to term {order.term}")
         self._terms[name] = order.term
         if order.vote is not None:
-            vote = self._votes.setdefault((name, order.term), order.vote)
+            vote = self._votes.setdefault(
+                (name, self.disks[name].server_id, order.term), order.vote
+            )
             if vote != order.vote:
                 raise Violation(
                     "Vote durability",
@@ -249,8 +259,10 @@ class Invariants:
         disk = self.disks[name]
         match message:
             case RequestVote(pre_vote=True) | VoteReply(pre_vote=True):
-                return  # PreVote changes no durable state
-            case VoteReply(term=term, granted=True) if self._votes.get((name, term)) != to:
+                return  # a question and its answer bind nobody
+            case VoteReply(term=term, granted=True) if (
+                self._votes.get((name, self.disks[name].server_id, term)) != to
+            ):
                 raise Violation(
                     "Vote durability", f"{name} told {to} of a vote in {term} that is not on disk"
                 )
@@ -320,7 +332,8 @@ class Invariants:
             self.counts["joint configuration"] += new.joint
             same = old.voters == new.voters and (not new.joint or old.joint)
             enters = new.joint and not old.joint and new.outgoing == old.voters
-            if old.voters and not same and not enters:
+            swaps = any(dict(old.server_ids).get(at, disk) != disk for at, disk in new.server_ids)
+            if swaps or (old.voters and not same and not enters):
                 raise Violation("Configuration", f"{name} went from {old} to {new}")
 
     def _check_apply(self, name: NodeId, entries: Entries) -> None:
@@ -339,9 +352,13 @@ class Invariants:
         leader = self._leaders.setdefault(view.term, name)
         if leader != name:
             raise Violation("Election Safety", f"{leader} and {name} lead term {view.term}")
-        if self._votes.get((name, view.term)) != name:
+        if self._votes.get((name, self.disks[name].server_id, view.term)) != name:
             raise Violation("Vote durability", f"{name} leads {view.term} by a vote not on disk")
-        voted = {voter for voter in self.disks if self._votes.get((voter, view.term)) == name}
+        voted = {
+            voter
+            for voter, disk in self._counting(view.members[1])
+            if self._votes.get((voter, disk.server_id, view.term)) == name
+        }
         if not is_quorum(view.members[1], voted):
             raise Violation("Election", f"{name} leads {view.term} by the votes of {sorted(voted)}")
         view.match = {}
@@ -353,7 +370,7 @@ class Invariants:
     def _check_leases(self, name: NodeId, now: float) -> None:
         """Thesis 6.4.1: while a leader holds its lease, no other server can be elected."""
         for other, view in self.views.items():
-            if other != name and view.lease_end > now + ROUNDING:
+            if view.term < self.views[name].term and view.lease_end > now + ROUNDING:
                 raise Violation(
                     "Leader Lease",
                     f"{name} was elected in term {self.views[name].term} while {other}, the leader "
@@ -367,16 +384,22 @@ class Invariants:
 
         The latter is the correction of 2015 to the thesis' chapter 4.
         """
-        entry = view.log.at(commit)
+        entry, old, new = view.log.at(commit), before[1], view.members[1]
+        changed = {server for server, _ in {*old.server_ids} ^ {*new.server_ids}}
+        adds_disks = old.joint and bool(changed) and changed.isdisjoint(old.outgoing)
+        if old == new and (commit == 0 or adds_disks):
+            return  # the two exceptions of `quorum.core.identity`
+        self.counts["disk replaced"] += old == new and len(new.server_ids) < len(old.server_ids)
         if commit < before[0] or (entry is not None and entry[0] != view.term):
             raise Violation("Configuration", f"{name} changes members with {commit} committed")
-        old, new = before[1], view.members[1]
         promoted = set(new.voters) - set(old.voters)
         if promoted and set(old.voters) < set(new.voters) and promoted <= set(old.joining):
             self.counts["learner promoted"] += 1
 
     def _check_match(self, name: NodeId, view: View, statistics: Statistics) -> None:
         for peer, match in statistics.match:
+            if self.lost_disks and peer in dict(self.lost_disks):
+                continue  # the leader may mean any of its disks
             known = view.match.get(peer, 0)
             if match < known and match:
                 raise Violation("Match", f"{name} forgot that {peer} has {known}, says {match}")
@@ -411,11 +434,21 @@ class Invariants:
         entry = view.log.at(commit)
         if entry is None or entry[0] != view.term:
             raise Violation("Commit", f"{name} counted replicas of an older term's {commit}")
-        durable = {peer for peer, disk in self.disks.items() if self._holds(disk, commit, entry[0])}
+        durable = {
+            peer for peer, disk in self._counting(members) if self._holds(disk, commit, entry[0])
+        }
         if not is_quorum(members, durable):
             raise Violation(
                 "Commit", f"{name} committed {commit}, durable only on {sorted(durable)}"
             )
+
+    def _counting(self, members: Members) -> list[tuple[NodeId, SimulatedDisk]]:
+        """Return the disks, present or lost, that count in this configuration."""
+        ids, disks = dict(members.server_ids), (*self.disks.items(), *self.lost_disks)
+        known = {*ids, *(members.outgoing or members.voters)} if ids else ()
+        return [
+            pair for pair in disks if pair[0] not in known or ids.get(pair[0]) == pair[1].server_id
+        ]
 
     @staticmethod
     def _holds(disk: SimulatedDisk, index: Index, term: Term) -> bool:

@@ -12,10 +12,13 @@ from attrs import define, evolve
 
 from quorum.core.events import MembersProposed, TransferRequested
 from quorum.core.messages import Members, NodeId
+from quorum.storage import new_server_id
 from quorum.testing.simulation.faults import Faults
 from quorum.testing.simulation.invariants import is_quorum
 from quorum.testing.simulation.logs import Log
 from quorum.testing.simulation.node import Node
+from quorum.testing.simulation.second_cluster import bootstrap_again
+from quorum.testing.simulation.simulated_disk import SimulatedDisk
 from quorum.testing.simulation.world import World
 
 
@@ -78,6 +81,10 @@ class Nemesis:
                 cuts = world.network.cuts
                 world.trace.note(world.now, "", f"partition: {leader} is cut off", cuts=cuts)
                 world.after(patience * random.expovariate(0.3), self._heal, self._partition)
+            case "wiped disk":
+                self._wipe(node)
+            case "second bootstrap":
+                bootstrap_again(world)
             case "transfer":
                 world.counts[kind] += 1
                 self._tag -= 1
@@ -87,6 +94,40 @@ class Nemesis:
                 self._tag -= 1
                 world.post(self._leader(), MembersProposed(self._tag, self._members()))
         self._later()
+
+    def _wipe(self, node: Node) -> None:
+        """Restart a server with an empty disk, if the other disks are a majority."""
+        world = self.world
+        rest = {name for name, other in world.nodes.items() if other is not node}
+        founded = {name for name in rest if world.nodes[name].disk.is_founded}
+        if node.up and is_quorum(world.founders, founded) and self._is_majority(rest):
+            world.crash(node, "wiped disk")
+            knows_founders = node.id in world.founders.voters and world.random.random() < 0.7
+            members = world.founders if knows_founders else Members()
+            node.disk = SimulatedDisk.bootstrap(members, new_server_id(world.random))
+            world.observer.wiped(node.id, node.disk)
+
+    def _is_majority(self, names: set[NodeId]) -> bool:
+        """Return whether the disks of these servers are a majority in every configuration."""
+        return all(is_quorum(each, self._counting(each, names)) for each in self._configurations())
+
+    def _counting(self, members: Members, names: set[NodeId]) -> set[NodeId]:
+        nodes = self.world.nodes
+        return {name for name in names if members.counts(name, nodes[name].disk.server_id)}
+
+    def needs_lost_disk(self) -> bool:
+        """Return whether a membership change has made a wiped disk necessary for a majority.
+
+        That happens if the leader has not noticed the loss yet. Then no progress is promised.
+        """
+        world = self.world
+        lost = {(name, disk.server_id) for name, disk in world.observer.lost_disks}
+        running = {name for name, node in world.nodes.items() if not node.frozen}
+        return any(
+            not is_quorum(each, self._counting(each, running))
+            for each in self._configurations()
+            if lost.intersection(each.server_ids)
+        )
 
     def _heal(self, partition: int) -> None:
         if partition == self._partition:
@@ -131,7 +172,8 @@ class Nemesis:
             rest = {other.id for other in nodes if not other.frozen and other is not node}
             node.frozen = (
                 world.random.random() < 0.5
-                and all(is_quorum(members, rest) for members in self._configurations())
+                and world.observer.commit > 0
+                and self._is_majority(rest)
                 and self._electable(rest)
             )
         frozen = [node.id for node in nodes if node.frozen]
@@ -153,7 +195,8 @@ class Nemesis:
         logs = {name: self._log(self.world.nodes[name]) for name in sorted(names)}
         return any(
             log.members[1].is_voter(name)
-            and is_quorum(log.members[1], {n for n in names if logs[n].newest <= log.newest})
+            and name in (voters := self._counting(log.members[1], names))
+            and is_quorum(log.members[1], {n for n in voters if logs[n].newest <= log.newest})
             for name, log in logs.items()
         )
 
@@ -172,7 +215,7 @@ class Nemesis:
         found: list[Members] = []
         for view in observer.views.values():
             chain = view.log.configurations
-            newest = max(k for k, (at, _) in enumerate(chain) if k == 0 or at <= observer.commit)
+            newest = max(k for k, (at, _) in enumerate(chain) if k == 0 or at <= view.commit)
             found.extend(members for _, members in chain[newest:] if members.voters)
         return [
             evolve(each, voters=(*each.voters, *promoted))

@@ -44,6 +44,8 @@ class Node:
     frozen: bool = False
     """Left as it is (down, or cut off) while the others must make progress."""
     tasks: deque[Task] = field(factory=deque)
+    sending: set[NodeId] = field(factory=set)
+    """Peers to which it is sending a snapshot."""
     applied: Index = 0
     spins: int = 0
     """Steps in a row that were called for a deadline and left it in the past."""
@@ -72,4 +74,5 @@ class Node:
         self.life += 1
         self.mail, self.turn_due, self.wake = [], False, None
         self.tasks.clear()
+        self.sending.clear()
         self.applied = self.spins = 0

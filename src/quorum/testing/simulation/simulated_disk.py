@@ -15,7 +15,7 @@ from attrs import Factory, define, frozen
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Members, NodeId, SnapshotMark, Term
+from quorum.core.messages import Entries, Index, Kind, Members, NodeId, ServerId, SnapshotMark, Term
 
 
 @frozen
@@ -45,21 +45,27 @@ class SimulatedDisk:
     snapshots: dict[Index, tuple[SnapshotMark, bytes]] = Factory(dict)
     queue: list[Order] = Factory(list)
     writing: int = 0
-    """The number of queued operations in the current write."""
+    """How many orders at the head of the queue the write under way carries."""
+    server_id: ServerId = ""
     _terms: list[Term] = Factory(list)
     _stamps: list[int] = Factory(list)
     _kinds: bytearray = Factory(bytearray)
     _payloads: list[bytes] = Factory(list)
 
     @classmethod
-    def bootstrap(cls, members: Members) -> SimulatedDisk:
+    def bootstrap(cls, members: Members, server_id: ServerId = "") -> SimulatedDisk:
         """The disk of a server that has never run."""
-        return cls(mark=SnapshotMark(members=members))
+        return cls(mark=SnapshotMark(members=members), server_id=server_id)
 
     @property
     def last(self) -> Index:
         """Index of the last durable entry, or of the snapshot if that is further."""
         return max(self.first + len(self._terms) - 1, self.mark.index)
+
+    @property
+    def is_founded(self) -> bool:
+        """See `quorum.core.log.Log.is_founded`."""
+        return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
     def term_at(self, index: Index) -> Term | None:
         """The term of a durable entry; None if it is not there (or no longer: see `mark`)."""
@@ -108,6 +114,7 @@ class SimulatedDisk:
                 tuple(self._payloads),
             ),
             base_term=self.base_term,
+            server_id=self.server_id,
         )
 
     def _carry_out(self, order: Order) -> None:

@@ -250,6 +250,9 @@ class Trial:
                 world.advance()
                 yield
             if world.now > limit:
+                if world.counts["members"] and self.nemesis.needs_lost_disk():
+                    world.counts["majority of disks lost"] = 1
+                    return
                 roles = ", ".join(
                     f"{name} {view.role.value} t{view.term} c{view.commit}"
                     for name, view in world.observer.views.items()
@@ -303,7 +306,6 @@ class Trial:
                     raise Violation("Linearizability", f"no order explains what clients saw: {key}")
         machine = world.workload.machine()
         results = world.observer.results()
-        snapshots = {0: snapshot_bytes(machine)}
         for index in sorted(world.applied):
             (result,) = machine.apply(world.applied[index])
             if index in results and results[index] != result:
@@ -311,11 +313,10 @@ class Trial:
                     "State Machine Safety",
                     f"entry {index} gave {results[index]!r}, and {result!r} in a replay: {CAUSES}",
                 )
-            snapshots = {index: snapshot_bytes(machine)}
-        last = max(snapshots)
+        last, replayed = max(world.applied, default=0), snapshot_bytes(machine)
         for node in world.nodes.values():
-            if node.up and node.applied >= last and snapshot_bytes(node.machine) != snapshots[last]:
-                how = tell(world.applied, last, snapshot_bytes(node.machine), snapshots[last])
+            if node.up and node.applied >= last and snapshot_bytes(node.machine) != replayed:
+                how = tell(world.applied, last, snapshot_bytes(node.machine), replayed)
                 raise Violation("State Machine Safety", f"{node.id} differs from a replay {how}")
         latest = [node.machine for node in world.nodes.values() if node.up and node.applied >= last]
         world.workload.judge(latest)

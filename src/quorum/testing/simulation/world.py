@@ -47,6 +47,7 @@ from quorum.core.events import (
 )
 from quorum.core.messages import (
     Entries,
+    Identity,
     Index,
     InstallSnapshot,
     Kind,
@@ -64,6 +65,8 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.net import wire
+from quorum.storage import new_server_id
+from quorum.testing.simulation.bounds import check_bounds
 from quorum.testing.simulation.clients import Clients
 from quorum.testing.simulation.faults import Faults, Pace
 from quorum.testing.simulation.invariants import ROUNDING, Invariants, Violation
@@ -97,7 +100,7 @@ class World:
         trace: Trace,
     ) -> None:
         self.random, self.config, self.pace, self.trace = random, config, pace, trace
-        self.faults = faults
+        self.faults, self.founders = faults, members
         self.workload = workload
         self.now = 0.0
         self.steps = self.inputs = 0
@@ -107,7 +110,7 @@ class World:
             name: Node(
                 id=name,
                 config=evolve(config, priority=random.choice(priorities)),
-                disk=SimulatedDisk.bootstrap(bootstrap),
+                disk=SimulatedDisk.bootstrap(bootstrap, new_server_id(random)),
                 machine=workload.machine(),
             )
             for bootstrap, names in ((members, members.everyone), (Members(), spares))
@@ -216,6 +219,7 @@ class World:
         self.observer.stepped(
             node.id, statistics, self.now, lease_end=node.true_time(statistics.lease_end)
         )
+        check_bounds(core, len(self.nodes))
         self._count_leases(events, effects)
         life = node.life
         deadly = self.random.random() < self.faults.crash_in_effects
@@ -301,19 +305,22 @@ class World:
     def _send(self, node: Node, to: NodeId, message: Message) -> None:
         delays = self.network.copies(node.id, to)
         if delays and to in self.nodes:
-            data = wire.encode(message)
+            assert node.core is not None
+            data, origin = wire.encode(message), node.core.identity
             for delay in delays:
                 flight = self.trace.sent(self.now, node.id, to, message, delay)
-                self.after(delay, self._deliver, node.id, self.nodes[to], data, flight)
+                self.after(delay, self._deliver, node.id, self.nodes[to], data, origin, flight)
         else:
             self.trace.sent(self.now, node.id, to, message, None)
 
-    def _deliver(self, sender: NodeId, node: Node, data: bytes, flight: Flight | None) -> None:
+    def _deliver(
+        self, sender: NodeId, node: Node, data: bytes, origin: Identity, flight: Flight | None
+    ) -> None:
         arrived = self.network.open(sender, node.id)
         self.trace.ended(flight, arrived=arrived and node.up)
         if arrived and node.up:
-            self.post(node, Received(sender, wire.decode(data)))
-        elif arrived:  # connection refused; the server may be back before the sender notices
+            self.post(node, Received(sender, wire.decode(data), origin))
+        elif arrived:  # refused: by the time that this is heard the server may be back
             hint = PeerStopped(node.id)
             self.after(self.spread(self.pace.network), self.post, self.nodes[sender], hint)
 
@@ -410,13 +417,17 @@ class World:
     # Snapshots between servers
 
     def _send_snapshot(self, node: Node, order: SendSnapshot) -> None:
+        if order.to in node.sending:
+            raise Violation("Bounded state", f"{node.id} sends two snapshots at once to {order.to}")
+        node.sending.add(order.to)
         self._send(node, order.to, InstallSnapshot(order.term, order.round, order.mark))
         held = node.disk.snapshots.get(order.mark.index)
-        delay = self.spread(self.pace.network * 4)
+        delay = self.spread(self.pace.network * self.random.choice((4, 4, 40)))
         self.after(delay, self._snapshot_sent, node, order, held and held[1], node=node)
 
     def _snapshot_sent(self, node: Node, order: SendSnapshot, data: bytes | None) -> None:
         to = self.nodes[order.to]
+        node.sending.remove(order.to)
         both = self.network.open(node.id, to.id) and self.network.open(to.id, node.id)
         ok = data is not None and to.up and both and self.random.random() >= self.faults.loss
         self.counts["snapshot transfer failed"] += not ok

@@ -1,0 +1,89 @@
+"""A summary of a core's state, for monitoring and tests."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from quorum.core import readiness
+from quorum.core.effects import Role
+from quorum.core.lease import lease_end
+from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
+from quorum.core.state import State
+
+
+@frozen
+class Statistics:
+    """The state of a server, for monitoring and tests."""
+
+    id: NodeId
+    role: Role
+    term: Term
+    vote: NodeId | None
+    leader: NodeId | None
+    commit: Index
+    cluster_commit: Index
+    """The highest commit index that a leader has reported; it may be beyond the local log."""
+    applied: Index
+    first_index: Index
+    last_index: Index
+    last_term: Term
+    snapshot_index: Index
+    durable: Index
+    members: Members
+    members_index: Index
+    match: tuple[tuple[NodeId, Index], ...]
+    """When leading: how far each follower's log is known to equal ours."""
+    contacts: tuple[tuple[NodeId, float], ...]
+    """When leading: when each follower last answered, on the clock of `step`."""
+    lease_end: float
+    """When leading with leases (`Config.lease_drift`): until when reads need no messages, on the
+    same clock; minus infinity without a lease."""
+    uncommitted_bytes: int
+    version: int
+    """The state machine version of the newest committed entry or snapshot."""
+    versions: tuple[tuple[NodeId, int], ...]
+    """When leading: the highest version that each follower supports; 0 if unknown."""
+    caught_up: bool
+    """True once the state machine has caught up with the commit index since the server started
+    or last received a snapshot."""
+    removed: bool
+    """The other servers have removed this one from the cluster."""
+    silent: tuple[NodeId, ...]
+    """Voters that do not answer; empty while a leader is known, unless it is this server."""
+    server_id: ServerId
+    """Identifies this server's data directory."""
+    cluster_id: ClusterId
+    """Identifies the cluster; empty before its bootstrap."""
+
+
+def statistics_of(state: State) -> Statistics:
+    """Return the summary of a state."""
+    log = state.log
+    return Statistics(
+        id=state.id,
+        role=state.role,
+        term=state.term,
+        vote=state.vote,
+        leader=state.leader,
+        commit=state.commit,
+        cluster_commit=max(state.commit, state.leader_commit),
+        applied=state.applied,
+        first_index=log.first,
+        last_index=log.last_index,
+        last_term=log.last_term,
+        snapshot_index=log.mark.index,
+        durable=state.gate.durable,
+        members=log.members,
+        members_index=log.members_index,
+        match=tuple((name, peer.match) for name, peer in state.peers.items()),
+        contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
+        lease_end=lease_end(state) if state.is_leader else float("-inf"),
+        uncommitted_bytes=state.uncommitted_bytes,
+        version=log.version_at(state.commit),
+        versions=tuple((name, peer.version) for name, peer in state.peers.items()),
+        caught_up=state.caught_up,
+        removed=state.removed,
+        silent=readiness.silent_voters(state),
+        server_id=state.identity.server_id,
+        cluster_id=log.members.cluster_id,
+    )

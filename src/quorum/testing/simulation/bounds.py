@@ -1,0 +1,77 @@
+"""The invariant "Bounded state": everything that a core retains has a named limit.
+
+The collections of a core are found by their types. One that has no limit in this module may hold
+one item per server, so a new collection that grows is noticed without a change here.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+
+from attrs import fields
+
+from quorum.core.durability import HELD_MAX
+from quorum.core.forwarding import SEEN_FORWARDS_MAX
+from quorum.core.raft import APPLY_AHEAD_MAX, Raft
+from quorum.core.snapshots import ENTRY_BYTES
+from quorum.core.state import UNCOMMITTED_ENTRIES_MAX, State
+from quorum.testing.simulation.invariants import Violation
+
+WARNING_KINDS_MAX = 8
+"""Different warnings that a core gives."""
+
+LIMITS: dict[str, int | str] = {
+    "reads": "pending_max",
+    "early_reads": "pending_max",
+    "waiting_reads": "pending_max",
+    "asked": "pending_max",
+    "forwarded": "pending_max",
+    "inflight": "inflight_max",
+    "seen_forwards": SEEN_FORWARDS_MAX,
+    "warned": WARNING_KINDS_MAX,
+    "_held": HELD_MAX,
+    "_writes": UNCOMMITTED_ENTRIES_MAX,
+}
+"""The most items in each collection: a number, or the name of a setting."""
+
+
+def check_bounds(core: Raft, servers: int) -> None:
+    """Raise `Violation` if a core retains more than it may in a cluster of so many servers."""
+    state = core._state  # noqa: SLF001 - the observer sees everything
+    check_collections(state, servers)
+    _check_log(state)
+
+
+def check_collections(state: State, servers: int) -> None:
+    """Raise `Violation` if a collection has more items than its limit."""
+    for part in (state, state.gate, *state.peers.values()):
+        kind: type = type(part)
+        for name in _collections(kind):
+            if size := len(getattr(part, name)):
+                limit = LIMITS.get(name, servers)
+                most = getattr(state.config, limit) if isinstance(limit, str) else limit
+                _check(state, name, size, most)
+
+
+@cache
+def _collections(kind: type) -> list[str]:
+    types = ("dict[", "list[", "set[", "deque[")
+    return [field.name for field in fields(kind) if str(field.type).startswith(types)]
+
+
+def _check_log(state: State) -> None:
+    log, config = state.log, state.config
+    stop = log.mark.index + 1
+    if stop - log.first > config.tail_entries:
+        size = log.size(log.first, stop) + ENTRY_BYTES * (stop - log.first)
+        _check(state, "bytes before the snapshot", size, config.catch_up_bytes_max)
+    if not state.snapshotting:
+        applied = state.applying - log.mark.index
+        _check(state, "applied entries after the snapshot", applied, config.snapshot_entries)
+    waiting = state.applying - max(state.applied, log.mark.index)
+    _check(state, "entries for the state machine", waiting, APPLY_AHEAD_MAX)
+
+
+def _check(state: State, what: str, size: int, limit: int) -> None:
+    if size > limit:
+        raise Violation("Bounded state", f"{state.id} keeps {size} {what}; the limit is {limit}")
