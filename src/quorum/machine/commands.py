@@ -32,6 +32,7 @@ import cbor2
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.conversion import TYPES_ADVICE, Form
+from quorum.machine.object_graph import difference
 from quorum.machine.state_machine import WithoutResult
 
 P = ParamSpec("P")
@@ -41,6 +42,9 @@ Path: TypeAlias = tuple[str, ...]
 """The fields that lead from the state to a part of it; none for the state itself."""
 
 _NAMED: Final = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
+
+ARGUMENT_DEPTH_MAX: Final = 100
+"""Levels of nesting in an argument: few enough that a state which stores it has a snapshot."""
 
 _MARK: Final = "__quorum_command__"
 
@@ -167,11 +171,11 @@ class Command:
                     f"{self}: `{name}` cannot be serialized, {error!r:.200}; nothing was written: "
                     f"{TYPES_ADVICE}"
                 ) from error
-            if not forms[name].same(arrives, value):
+            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX, exact=False):
                 raise TypeError(
-                    f"{self}: `{name}` would arrive as {arrives!r:.100} instead of {value!r:.100}; "
-                    f"nothing was written: give what its annotation says, and dates with their "
-                    f"time zone"
+                    f"{self}: `{name}{found[0]:.80}` {found[1]}; nothing was written: give what "
+                    f"its annotation says, dates with their time zone, and at most "
+                    f"{ARGUMENT_DEPTH_MAX} levels of nesting"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
         return cbor2.dumps([".".join((*path, self.name)), plain])

@@ -57,14 +57,6 @@ class Form:
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))
 
-    def same(self, one: Any, other: Any) -> bool:
-        """Compare two values; compare field by field if their class does not define `==`."""
-        if one is other or one == other:
-            return True
-        equality: Any = type(one).__eq__
-        incomparable = equality is object.__eq__ and type(one) is type(other)
-        return incomparable and bool(self.plain(one) == self.plain(other))
-
 
 class _Converter(Cbor2Converter):
     """A converter that includes `field(init=False)` fields, because they are state too."""
@@ -90,6 +82,11 @@ def _is_variable(kind: Any) -> bool:
     return isinstance(kind, TypeVar)
 
 
+def _number(value: Any, kind: type) -> Any:
+    """Keep an integer in a float field, and a bool in an int field, as Python itself does."""
+    return value if isinstance(value, int) and kind in (int, float) else kind(value)
+
+
 def _converter() -> Cbor2Converter:
     converter = _Converter(
         detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
@@ -97,6 +94,8 @@ def _converter() -> Cbor2Converter:
     configure_converter(converter)
     converter.register_structure_hook_func(_is_variable, lambda value, _: value)
     converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
+    converter.register_structure_hook(int, _number)
+    converter.register_structure_hook(float, _number)
     return converter
 
 

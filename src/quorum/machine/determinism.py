@@ -8,7 +8,7 @@ the first command that may be the cause. Each digest takes as long as a snapshot
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -16,12 +16,14 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import MachineFailed
+from quorum.machine.replicated_object import Replicated
 from quorum.machine.result_codec import encode
 from quorum.machine.state_machine import (
     SnapshotData,
     StateMachine,
     check_methods,
     machine_version,
+    prepare_restore,
     restore_bytes,
     snapshot_bytes,
     upgrade_machine,
@@ -47,7 +49,8 @@ def digest(machine: StateMachine, result: object) -> bytes:
         told = encode(result, bytes_max=1 << 30)
     except ValueError:
         told = b""
-    return blake2b(snapshot_bytes(machine) + told, digest_size=8).digest()
+    state = machine.encode_state() if isinstance(machine, Replicated) else snapshot_bytes(machine)
+    return blake2b(state + told, digest_size=8).digest()
 
 
 class Checked:
@@ -99,6 +102,10 @@ class Checked:
         restore_bytes(self.machine, snapshot)
         self._marks.clear()
 
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `RestoresInChunks`. Digests of earlier entries stay valid."""
+        return prepare_restore(self.machine, chunks)
+
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply commands, compare what was asked for, and take digests where they are due."""
         results: list[Any] = []
@@ -124,7 +131,11 @@ class Checked:
             del self._marks[next(iter(self._marks))]
 
     def _compare(self, comparison: bytes) -> None:
-        for index, theirs in cbor2.loads(comparison[len(MAGIC) :]):
+        try:
+            digests = dict(cbor2.loads(comparison[len(MAGIC) :]))
+        except (cbor2.CBORError, TypeError, ValueError):
+            return  # a client's bytes that only begin like a comparison
+        for index, theirs in digests.items():
             if index not in self._marks:
                 continue
             ours, payload = self._marks.pop(index)

@@ -23,21 +23,24 @@ replica diverge.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from operator import attrgetter
-from typing import Any, Generic, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Generic, TypeVar, get_args, get_origin
 
-import attrs
 import cbor2
 
 from quorum.core.messages import Entries
 from quorum.errors import ConfigError, MachineTooOld
-from quorum.machine.commands import Command, Moment, Path, command_of, marked
-from quorum.machine.conversion import Form
-from quorum.machine.state_machine import Failed, WithoutResult
+from quorum.machine.commands import ARGUMENT_DEPTH_MAX, Command, Moment, Path, command_of, marked
+from quorum.machine.object_graph import field_names
+from quorum.machine.object_snapshot import ObjectSnapshots, field_types
+from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
 
 S = TypeVar("S")
+
+_ENVELOPE_DEPTH = 8
+"""Levels that the encoding of a call may add to those of its arguments."""
 
 
 class Replicated(Generic[S]):
@@ -59,7 +62,7 @@ class Replicated(Generic[S]):
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self.in_force = 1
         """The cluster's version at the last applied entry."""
-        self._form = _form(state)
+        self._snapshots = ObjectSnapshots(state, _generic_class(state))
         self._commands = _commands(state, (), _generic_class(state))
         if not self._commands:
             raise ConfigError(
@@ -123,32 +126,34 @@ class Replicated(Generic[S]):
             for index, (stamp, payload) in enumerate(stamped, entries.first)
         ]
 
-    def snapshot(self) -> bytes:
-        """Encode the object's fields by name."""
-        return cbor2.dumps(self._form.plain(self.state))
+    def snapshot(self) -> SnapshotData:
+        """Encode the object's fields by name, and verify that they can be read back unchanged."""
+        return self._snapshots.take(self.state)
+
+    def encode_state(self) -> bytes:
+        """Return the bytes of a snapshot at once, and without verifying them."""
+        return self._snapshots.encode(self.state)
 
     def restore(self, snapshot: bytes) -> None:
         """Replace the object with one that is decoded from a snapshot."""
-        try:
-            self.state = self._form.typed(cbor2.loads(snapshot))
-        except Exception as error:
-            raise MachineTooOld(
-                f"this release cannot read a snapshot of {type(self.state).__name__}, "
-                f"{error!r:.300}; nothing was restored, this server stops: install the newer "
-                f"release. If there is none, give fields their old names and types back, and new "
-                f"ones a default"
-            ) from error
+        self.state = self._snapshots.read(iter((snapshot,)))
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `RestoresInChunks`."""
+        return partial(setattr, self, "state", self._snapshots.read(chunks))
 
     # Helpers.
 
     def _apply(self, payload: bytes, moment: Moment) -> bytes | Failed | WithoutResult:
         try:
-            name, plain = cbor2.loads(payload)
-            known = self._commands.get(name)
+            name, plain = cbor2.loads(payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH)
         except Exception:  # noqa: BLE001 - not made by `encode`, as every replica sees
+            name = plain = None
+        if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed(
                 "this is not an encoded method call, nothing was applied: use `Replica.do`"
             )
+        known = self._commands.get(name)
         if known is None:
             raise MachineTooOld(
                 f"entry {moment.index} asks for {name!r}, which {type(self.state).__name__} does "
@@ -184,46 +189,13 @@ def _inherits(kind: type, wanted: Command) -> bool:
     return any(marked(each) is wanted for base in kind.__mro__ for each in vars(base).values())
 
 
-def _has_fields(state: object) -> bool:
-    return attrs.has(type(state)) or dataclasses.is_dataclass(state)
-
-
-def fields_of(state: object) -> Iterator[str]:
-    """The names of the fields that an object's class has."""
-    kind: Any = type(state)
-    for field in attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind):
-        yield field.name
+def _has_fields(state: Any) -> bool:
+    return field_names(state.__class__) is not None
 
 
 def _generic_class(state: object) -> Any:
     """Return the object's class, with its type arguments unless slots have dropped them."""
     return getattr(state, "__orig_class__", type(state))
-
-
-def _hints(state: object) -> dict[str, Any]:
-    """The types of an object's fields, as they are annotated."""
-    hints = get_type_hints(type(state))
-    return {name: hints.get(name, Any) for name in fields_of(state)}
-
-
-def _form(state: object) -> Form:
-    """Return the snapshot serializer; raise ConfigError if a round trip changes the object."""
-    kind = type(state).__name__
-    field = ""
-    try:
-        for name, hint in _hints(state).items():
-            field = f"its field `{name}`: "
-            Form(hint)
-        field = ""
-        form = Form(_generic_class(state))
-        arrives = form.arrives(state)
-    except Exception as error:  # noqa: BLE001 - reported as a ConfigError
-        raise ConfigError(
-            f"a {kind} cannot be put into a snapshot, {field}{error!s:.300}"
-        ) from None
-    if not form.same(arrives, state):
-        raise ConfigError(f"a snapshot would turn {state!r:.200} into {arrives!r:.200}")
-    return form
 
 
 def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Path, Command]]:
@@ -241,7 +213,7 @@ def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Pat
                 raise ConfigError(f"{found[name][1]} and {command} are both called {name!r}")
             own = held and attribute in vars(kind)  # a base class has its own type variables
             found[name] = (path, command.of(held) if own else command)
-    for name, hint in _hints(state).items():
+    for name, hint in field_types(state).items():
         part = getattr(state, name)
         if _has_fields(part):
             found |= _commands(part, (*path, name), hint)

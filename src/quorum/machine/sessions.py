@@ -45,13 +45,13 @@ from quorum.machine.session_requests import HEADER_BYTES, MAGIC, UINT_MAX, Reque
 from quorum.machine.session_snapshot import Image, Limits, Row
 from quorum.machine.state_machine import (
     Failed,
-    RestoresInChunks,
     SessionEnded,
     SnapshotData,
     StateMachine,
     WithoutResult,
     check_methods,
     machine_version,
+    prepare_restore,
     upgrade_machine,
 )
 
@@ -229,11 +229,7 @@ class Sessions:
         If the wrapped machine has no `restore_chunks`, it receives its snapshot in one piece.
         """
         image, rest = self._unpack(session_image.take_table(chunks))
-        machine = self.machine
-        if isinstance(machine, RestoresInChunks):
-            put_inside = machine.restore_chunks(chain((rest,), chunks))
-        else:
-            put_inside = partial(machine.restore, b"".join((rest, *chunks)))
+        put_inside = prepare_restore(self.machine, chain((rest,), chunks))
 
         def put_in_place() -> None:
             put_inside()

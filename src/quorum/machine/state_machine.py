@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from attrs import frozen
@@ -188,6 +189,13 @@ class CommandMachine(ABC):
             return self.command(entry)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return Failed(f"{type(error).__name__}: {error}")
+
+
+def prepare_restore(machine: StateMachine, chunks: Iterator[bytes]) -> Callable[[], None]:
+    """Do what `RestoresInChunks.restore_chunks` does, for any state machine."""
+    if isinstance(machine, RestoresInChunks):
+        return machine.restore_chunks(chunks)
+    return partial(machine.restore, b"".join(chunks))
 
 
 def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:

@@ -21,7 +21,6 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Send
-from quorum.core.events import Received
 from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, Message, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
 from quorum.log import tell
@@ -38,18 +37,15 @@ from quorum.net.connection import (
     welcome,
 )
 from quorum.net.framing import FRAME_BYTES_MAX, FrameReader, frame
+from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer
 from quorum.net.tls import Tls, certificate_names
 from quorum.net.wire import (
     Hello,
     Purpose,
-    decode,
-    decode_hello,
     encode,
-    encode_hello,
     frame_bytes_max,
-    is_hello,
 )
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
@@ -147,10 +143,7 @@ class TcpLinks:
         self._receiver: Receiver | None = None
         self._nursery: trio.Nursery | None = None
         self._address: str | None = None
-        self._identity = ANONYMOUS
-        """This server's identity as its connections know it."""
-        self._identity_frames: list[bytes] = []
-        """Once that has changed, the `Hello` that says so. It may have changed in a handshake."""
+        self._own = OwnIdentity(ANONYMOUS)
         self._accepted = 0
         self._snapshots = 0
         self._snapshot_rate = snapshot_rate
@@ -179,7 +172,7 @@ class TcpLinks:
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """See `Link.run`."""
-        self._receiver, self._identity, self._identity_frames = receiver, receiver.identity, []
+        self._receiver, self._own = receiver, OwnIdentity(receiver.identity)
         for name, address in self._addresses.items():
             self.learn(name, address)
         listeners = await self._open_listeners()
@@ -197,8 +190,8 @@ class TcpLinks:
 
     def send(self, sends: Sequence[Send]) -> None:
         """See `Link.send`."""
-        if self._receiver is not None and self._receiver.identity is not self._identity:
-            self._announce_identity()
+        if self._receiver is not None and self._receiver.identity is not self._own.identity:
+            self._own.announce(self._hello(), self._peers.values())
         frames: dict[NodeId, list[bytes]] = {}
         message: Message | None = None
         encoded = b""
@@ -213,14 +206,6 @@ class TcpLinks:
                 self._log_unknown(name)
             elif not peer.send(batch):
                 self._dial_if_needed(peer)
-
-    def _announce_identity(self) -> None:
-        hello = self._hello(Purpose.MESSAGES)
-        self._identity, self._identity_frames = hello.identity, [frame(encode_hello(hello))]
-        for peer in self._peers.values():
-            peer.forget_waiting()  # these frames belong to the earlier identity
-            for connection in peer.connections:
-                connection.send(self._identity_frames)
 
     async def send_snapshot(
         self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
@@ -291,14 +276,14 @@ class TcpLinks:
         tell(WARNING, "connection_closed", text, server=self.id, peer=caller, error=why)
 
     async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
-        ours = self._hello(Purpose.MESSAGES)
+        ours = self._hello()
         if self._tls is None:
             return raw, *await welcome(raw, ours, limit=FRAME_BYTES_MAX)
         stream = await self._tls.accept(raw)
         names = certificate_names(stream)
         return stream, *await welcome(stream, ours, limit=FRAME_BYTES_MAX, names=names)
 
-    def _hello(self, purpose: Purpose) -> Hello:
+    def _hello(self, purpose: Purpose = Purpose.MESSAGES) -> Hello:
         assert self._receiver is not None, "the server runs"
         return Hello(self.cluster, self.id, purpose, self._receiver.identity)
 
@@ -342,21 +327,14 @@ class TcpLinks:
             part_received=lambda: receiver.part_received(name),
             notice_seconds=self._heartbeat,
         )
-        if self._identity_frames:
-            connection.send(self._identity_frames)
+        sender = Sender(name, identity, self._hello)
+        if self._own.frames:
+            connection.send(self._own.frames)
         peer.opened(connection)
         try:
             with connection.scope:
                 while bodies := await connection.receive():
-                    events = []
-                    for body in bodies:
-                        if is_hello(body):
-                            identity = decode_hello(
-                                body, ours=self._hello(Purpose.MESSAGES)
-                            ).identity
-                        else:
-                            events.append(Received(name, decode(body), identity))
-                    receiver.received(events)
+                    receiver.received(sender.decode(bodies))
             if connection.scope.cancelled_caught:
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")

@@ -197,7 +197,12 @@ class Applier:
 
     async def _restore(self, mark: SnapshotMark) -> None:
         self._switch_version(mark.version, mark.index)
-        snapshot = await self._storage.open_snapshot(mark)
+        try:
+            snapshot = await self._storage.open_snapshot(mark)
+        except StorageError:
+            if self._skip_to_next_restore():  # a newer snapshot has replaced this one
+                return
+            raise
         try:
             await self._put_in_place(snapshot)
         except (StorageError, MachineFailed):
@@ -228,6 +233,17 @@ class Applier:
 
         put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
         put_in_place()
+
+    def _skip_to_next_restore(self) -> bool:
+        """Drop the orders between the current `Restore` and the next one, if there is one."""
+        orders = self._orders
+        if sum(isinstance(order, Restore) for order in orders) == 1:
+            return False
+        while not isinstance(skipped := orders[1], Restore):
+            del orders[1]
+            if isinstance(skipped, Snapshot):
+                self._snapshots.skip(skipped.mark)
+        return True
 
     def _wake_watchers(self) -> None:
         while self._watchers and self._watchers[0][0] <= self.index:

@@ -36,7 +36,6 @@ from quorum.core.events import (
     PeerStopped,
     Received,
     SnapshotArrived,
-    SnapshotSent,
 )
 from quorum.core.messages import (
     Entries,
@@ -48,17 +47,18 @@ from quorum.core.messages import (
     SnapshotMark,
 )
 from quorum.core.raft import Raft
-from quorum.errors import QuorumError, Stopped, StorageError
+from quorum.errors import QuorumError, Stopped
 from quorum.log import tell
 from quorum.machine.state_machine import StateMachine
 from quorum.net.link import Link
-from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
+from quorum.storage import IncomingSnapshot, Storage
 from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
 from quorum.trio.pending import Pending
+from quorum.trio.snapshot_sender import SnapshotSender
 from quorum.trio.snapshot_taker import SnapshotTaker
 from quorum.trio.storage_writer import StorageWriter
 from quorumkit.errors import first_error
@@ -96,6 +96,9 @@ class Loop:
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._last_leader: NodeId | None = None
         self._writer = StorageWriter(storage, self.inbox)
+        self._sender = SnapshotSender(
+            self.id, storage, links, self.snapshots, self.inbox, self.counters
+        )
         self._storage = storage
         self._links = links
         self._nursery: trio.Nursery | None = None
@@ -186,7 +189,7 @@ class Loop:
                     self._announce(effect)
                 case SendSnapshot():
                     assert self._nursery is not None
-                    self._nursery.start_soon(self._send_snapshot, effect)
+                    self._sender.start(effect, self._nursery)
                 case Trim():
                     self._writer.trim(effect)
                 case Report(event, text, warning):
@@ -217,6 +220,8 @@ class Loop:
             self.pending.doubt(trio.current_time())  # the leader that appended them is gone
         if old.role is not Role.LEADER and self.core.statistics().removed:
             self.pending.server_removed()
+        if news.role is not Role.LEADER:
+            self._sender.cancel()
         if news.leader not in (None, self._last_leader):
             self._last_leader = news.leader
             self.counters.leader_changes += 1
@@ -289,48 +294,6 @@ class Loop:
         self.counters.snapshots_received += 1
         self._learn(message.mark.members)
         self.inbox.put(SnapshotArrived(sender, message.term, message.round, message.mark))
-
-    async def _send_snapshot(self, order: SendSnapshot) -> None:
-        message = InstallSnapshot(order.term, order.round, order.mark)
-        ok = False
-        try:
-            snapshot = await self._open_snapshot(order.mark)
-            try:
-                await self._links.send_snapshot(order.to, message, snapshot)
-            finally:
-                snapshot.close()
-            ok = True
-        except (OSError, QuorumError) as error:
-            tell(
-                WARNING,
-                "snapshot_not_sent",
-                "%(server)s could not give the snapshot at index %(index)d to %(peer)s, it will be "
-                "tried again: %(error)s",
-                server=self.id,
-                index=order.mark.index,
-                peer=order.to,
-                error=str(error),
-            )
-        self.counters.snapshots_sent += ok
-        self.counters.snapshots_failed += not ok
-        self.inbox.put(SnapshotSent(order.to, order.mark, ok))
-
-    async def _open_snapshot(self, mark: SnapshotMark) -> StoredSnapshot:
-        """Open a snapshot; if it is damaged, replace it first: the state in memory is valid."""
-        try:
-            return await self._storage.open_snapshot(mark)
-        except StorageError as error:
-            tell(
-                ERROR,
-                "snapshot_damaged",
-                "the snapshot at index %(index)d of %(server)s is damaged, so the server takes "
-                "another one: %(error)s",
-                server=self.id,
-                index=mark.index,
-                error=str(error),
-            )
-            await self.snapshots.request().wait()
-            raise
 
 
 def _failure_for_caller(failure: Exception) -> QuorumError:

@@ -20,7 +20,8 @@ from quorum.errors import SessionExpired, Stopped, Unavailable
 from quorum.machine.commands import Path, command_of, marked
 from quorum.machine.determinism import Checked
 from quorum.machine.expiring import Expiring
-from quorum.machine.replicated_object import Replicated, fields_of, part_of
+from quorum.machine.object_graph import field_names
+from quorum.machine.replicated_object import Replicated, part_of
 from quorum.machine.sessions import Sessions
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
@@ -135,7 +136,7 @@ class Replica(Generic[S]):
         """
         state = self._state
         chosen = choose(state)
-        for name in fields_of(state):
+        for name in field_names(state.__class__) or ():
             if getattr(state, name) is chosen:
                 return Replica(self._session, (*self._path, name))
         raise TypeError(f"{chosen!r:.100} is in no field of {type(state).__name__}")

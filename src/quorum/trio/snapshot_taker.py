@@ -16,7 +16,7 @@ import trio
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
 from quorum.core.messages import SnapshotMark
-from quorum.errors import SnapshotFailed
+from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import tell
 from quorum.machine.state_machine import SnapshotData, StateMachine
 from quorum.storage import Storage
@@ -43,8 +43,10 @@ class SnapshotTaker:
         self._inbox = inbox
         self._counters = counters
         self._closed = False
-        self._failures = 0
-        """Snapshots that have failed since the last success."""
+        self._pause = RETRY_SECONDS_MIN
+        """Seconds to wait after the next failure."""
+        self._served: list[Waiter] = []
+        """Callers of `request` whose snapshot is being saved."""
         self._waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
         self._requested = trio.Event()
@@ -63,20 +65,20 @@ class SnapshotTaker:
     def close(self, error: MakeError) -> None:
         """Give up the snapshot under way; all callers get this error."""
         self._closed = True
-        for waiter in self._waiters:
+        for waiter in (*self._served, *self._waiters):
             waiter.fail(error())
         self._waiters.clear()
 
     def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
         """Take a snapshot of the machine as it is now, and save it in the background."""
-        waiters, self._waiters = self._waiters, []
+        self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
         began = perf_counter()
         try:
             snapshot = self._machine.snapshot()
             data = snapshot if isinstance(snapshot, bytes) else self._chunks(iter(snapshot))
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
-            nursery.start_soon(self._fail, mark, _not_taken(error), waiters)
+            nursery.start_soon(self._fail, mark, _not_taken(error))
             return
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS:
@@ -88,7 +90,13 @@ class SnapshotTaker:
                 "in a thread (see quorum.StateMachine), or keep less in it",
                 seconds=seconds,
             )
-        nursery.start_soon(self._save, mark, data, waiters)
+        nursery.start_soon(self._save, mark, data)
+
+    def skip(self, mark: SnapshotMark) -> None:
+        """Do not take this snapshot; callers that wait get the next one."""
+        self._inbox.put(NotCompacted(mark))
+        if self._waiters:
+            self._inbox.put(SnapshotRequested())
 
     def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the machine's chunks until the server stops; runs in a thread of the storage."""
@@ -104,25 +112,35 @@ class SnapshotTaker:
             yield chunk
         raise _Abandoned
 
-    async def _save(self, mark: SnapshotMark, data: SnapshotData, waiters: list[Waiter]) -> None:
+    async def _save(self, mark: SnapshotMark, data: SnapshotData) -> None:
         try:
             await self._storage.save_snapshot(mark, data)
+            await self._read_back(mark)
         except _Abandoned:
             return
         except SnapshotFailed as error:
-            await self._fail(mark, error, waiters)
+            await self._fail(mark, error)
             return
-        self._failures = 0
+        self._pause = RETRY_SECONDS_MIN
         self._counters.snapshots_taken += 1
         self._inbox.put(Compacted(mark))
-        for waiter in waiters:
-            waiter.settle(mark.index)
+        while self._served:
+            self._served.pop().settle(mark.index)
 
-    async def _fail(self, mark: SnapshotMark, error: SnapshotFailed, waiters: list[Waiter]) -> None:
+    async def _read_back(self, mark: SnapshotMark) -> None:
+        """Check the saved snapshot before it replaces the log."""
+        try:
+            (await self._storage.open_snapshot(mark)).close()
+        except StorageError as error:
+            raise SnapshotFailed(
+                f"the snapshot at index {mark.index} cannot be read back, so the log is kept: "
+                f"{error}"
+            ) from error
+
+    async def _fail(self, mark: SnapshotMark, error: SnapshotFailed) -> None:
         """Report a failure; after a pause, or on request, the core may order the next snapshot."""
         self._counters.snapshots_not_saved += 1
-        pause = min(RETRY_SECONDS_MIN * 2**self._failures, RETRY_SECONDS_MAX)
-        self._failures += 1
+        pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
         tell(
             ERROR,
             "snapshot_not_saved",
@@ -131,8 +149,8 @@ class SnapshotTaker:
             error=str(error),
             pause=pause,
         )
-        for waiter in waiters:
-            waiter.fail(SnapshotFailed(*error.args))
+        while self._served:
+            self._served.pop().fail(SnapshotFailed(*error.args))
         with trio.move_on_after(pause):
             await self._requested.wait()
         self._inbox.put(NotCompacted(mark))
@@ -144,6 +162,6 @@ class _Abandoned(Exception):
 
 def _not_taken(error: Exception) -> SnapshotFailed:
     return SnapshotFailed(
-        f"the state machine raised {error!r:.300} while taking a snapshot. This server goes on, "
+        f"the state machine raised {error!r:.400} while taking a snapshot. This server goes on, "
         f"and its log grows until a snapshot succeeds: correct the machine, then restart it"
     )

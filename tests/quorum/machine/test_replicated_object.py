@@ -213,7 +213,7 @@ class Bare:
         (Priced(), "Priced.pay: `amount` cannot be serialized: no Decimal can; use numbers"),
         (Basket(anything=object()), "a Basket cannot be put into a snapshot"),
         (Bare(), "has no fields to make a snapshot of"),
-        (Basket(anything=(1, 2)), "a snapshot would turn"),
+        (Basket(anything=(1, 2)), "`anything` would arrive as"),
     ],
 )
 def test_a_state_that_cannot_be_kept_is_refused_at_once(state, words):
@@ -410,7 +410,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         list(shop.state.times.items),
         whole.state.items,
     )
-    with pytest.raises(TypeError, match="and dates with their time zone"):
+    with pytest.raises(TypeError, match="dates with their time zone"):
         add.encode(("times",), 1, (("noon", datetime(2026, 12, 17, 12)),), {})  # noqa: DTZ001
 
 

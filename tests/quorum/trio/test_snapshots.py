@@ -110,7 +110,7 @@ async def test_writes_are_acknowledged_while_a_slow_snapshot_is_under_way(make_s
                 await server.propose(b"%d" % number)
         assert 0 == server.statistics().snapshot_index
         machine.gate.set()
-        await until(lambda: server.statistics().snapshot_index == 20)
+        await until(lambda: server.statistics().snapshot_index >= 20)
         assert 21 == server.statistics().first_index
         await until(lambda: server.counters().snapshots_taken >= 1)
     again = Chunked()

@@ -26,7 +26,7 @@ from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
 
-from attrs import Factory, define, field
+from attrs import Factory, define
 
 from quorum.core.effects import Apply, Effect, Persist, Restore, Role, Send, SendSnapshot, Snapshot
 from quorum.core.messages import (
@@ -44,7 +44,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Statistics
 from quorum.testing.simulation.differences import tell
-from quorum.testing.simulation.logs import Chain, Ledger, Log
+from quorum.testing.simulation.logs import Chain, Ledger, Log, View
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
 
 ROUNDING = 1e-7
@@ -57,22 +57,6 @@ class Violation(Exception):
     def __init__(self, promise: str, detail: str) -> None:
         self.promise, self.detail = promise, detail
         super().__init__(f"{promise}: {detail}")
-
-
-@define
-class View:
-    """The observer's record of one server since its last start."""
-
-    log: Log
-    role: Role = Role.FOLLOWER
-    term: Term = 0
-    commit: Index = 0
-    applying: Index = 0
-    """The last index that the server has passed to its state machine."""
-    members: tuple[Index, Members] = (0, Members())
-    match: dict[NodeId, Index] = field(factory=dict)
-    lease_end: float = float("-inf")
-    """The true time until which this leader may answer reads without a round of messages."""
 
 
 @define

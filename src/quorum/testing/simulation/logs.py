@@ -7,10 +7,11 @@ are equal up to an index exactly when their hashes there are, which makes Log Ma
 
 from __future__ import annotations
 
-from attrs import Factory, define
+from attrs import Factory, define, field
 
+from quorum.core.effects import Role
 from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term
+from quorum.core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark, Term
 
 Chain = int
 """Hash of an entry and all before it. Compared within one run only; it never leaves it."""
@@ -107,3 +108,19 @@ class Log:
                 self.configurations.append((index, Members.from_bytes(payload)))
         self.last_stamp = entries.stamps[-1] if entries else self.last_stamp
         return None
+
+
+@define
+class View:
+    """What the observer remembers of one server's present life."""
+
+    log: Log
+    role: Role = Role.FOLLOWER
+    term: Term = 0
+    commit: Index = 0
+    applying: Index = 0
+    """Up to here the server has ordered entries to be applied."""
+    members: tuple[Index, Members] = (0, Members())
+    match: dict[NodeId, Index] = field(factory=dict)
+    lease_end: float = float("-inf")
+    """The true time until which this leader may answer reads without a round of messages."""

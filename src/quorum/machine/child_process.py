@@ -1,0 +1,100 @@
+"""Serializes a large state in a forked process, as Redis does, while the server goes on.
+
+Commands change a replicated object in place, so a thread would not see a consistent state, and a
+copy takes as long as the snapshot. `fork` gives a copy-on-write image within milliseconds. The
+child closes all files of its parent, only computes, and writes its result to a pipe:
+
+    succeeded u8 · length u64 · the data, or the text of the error
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import select
+import signal
+import struct
+import warnings
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final, NoReturn
+
+SECONDS_MAX: Final = 1800
+"""The child ends after this time, also if it waits for a lock that another thread held."""
+
+POLL_MILLISECONDS: Final = 100
+"""While the child works, an empty chunk is yielded this often, so that the reader can stop."""
+
+_HEADER = struct.Struct("<?Q")
+_READ_BYTES: Final = 1 << 16
+
+
+def chunks_from_child(make: Callable[[], bytes]) -> Iterator[bytes]:
+    """Call `make` on an image of this process as it is now, and return its result in chunks.
+
+    Raises `OSError` if no process can be started. The iterator raises `ValueError` if `make` has
+    failed, or the child was killed. The child ends when the iterator is dropped.
+    """
+    chunks = _run(make)
+    next(chunks)
+    return chunks
+
+
+def _run(make: Callable[[], bytes]) -> Iterator[bytes]:
+    reader, writer = os.pipe()
+    pid = 0
+    try:
+        try:
+            with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+                pid = os.fork()  # Python warns about locks of other threads: see SECONDS_MAX
+            if pid == 0:
+                _be_child(make, writer)
+        finally:
+            os.close(writer)
+        yield b""
+        yield from _read_result(reader)
+    finally:
+        os.close(reader)
+        with suppress(ChildProcessError, ProcessLookupError):  # the application may reap children
+            if pid and os.waitpid(pid, os.WNOHANG)[0] == 0:
+                os.kill(pid, signal.SIGKILL)
+                os.waitpid(pid, 0)
+
+
+def _be_child(make: Callable[[], bytes], writer: int) -> NoReturn:
+    try:
+        gc.disable()  # finalizers belong to the parent
+        os.closerange(0, writer)
+        os.closerange(writer + 1, os.sysconf("SC_OPEN_MAX"))
+        for number in signal.valid_signals():
+            if number == signal.SIGALRM or callable(signal.getsignal(number)):
+                signal.signal(number, signal.SIG_DFL)
+        signal.alarm(SECONDS_MAX)
+        try:
+            succeeded, data = True, make()
+        except Exception as error:  # noqa: BLE001 - raised in the parent
+            succeeded, data = False, f"{str(error) or repr(error):.500}".encode(errors="replace")
+        with os.fdopen(writer, "wb") as pipe:
+            pipe.writelines((_HEADER.pack(succeeded, len(data)), data))
+    finally:
+        os._exit(0)
+
+
+def _read_result(reader: int) -> Iterator[bytes]:
+    poll = select.poll()
+    poll.register(reader, select.POLLIN)
+    while not poll.poll(POLL_MILLISECONDS):
+        yield b""
+    succeeded, size = _HEADER.unpack(b"".join(_read(reader, _HEADER.size)))
+    if not succeeded:
+        raise ValueError(b"".join(_read(reader, size)).decode())
+    yield from _read(reader, size)
+
+
+def _read(reader: int, size: int) -> Iterator[bytes]:
+    while size:
+        chunk = os.read(reader, min(size, _READ_BYTES))
+        if not chunk:
+            raise ValueError("the process that serializes the state was killed; is memory short?")
+        size -= len(chunk)
+        yield chunk

@@ -1,0 +1,102 @@
+"""Snapshots of replicated objects. Each is read back and compared before it replaces the log."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, get_type_hints
+
+import cbor2
+
+from quorum.errors import ConfigError, MachineTooOld
+from quorum.machine.child_process import chunks_from_child
+from quorum.machine.conversion import Form
+from quorum.machine.object_graph import difference, field_names, has_more_values
+from quorum.machine.state_machine import SnapshotData
+
+STATE_DEPTH_MAX: Final = 200
+"""Levels of nesting in a state. Deeper ones come too close to Python's recursion limit."""
+
+INLINE_VALUES_MAX: Final = 4000
+"""A state of more values is serialized in a child process, so that the event loop goes on."""
+
+
+class ObjectSnapshots:
+    """Writes and reads the snapshots of one class."""
+
+    def __init__(self, state: object, annotation: Any) -> None:
+        """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
+        self._name = type(state).__name__
+        self._fields: dict[str, Form] = {}
+        place = ""
+        try:
+            for name, hint in field_types(state).items():
+                place = f"its field `{name}`: "
+                self._fields[name] = Form(hint)
+            place = ""
+            self._form = Form(annotation)
+            self._verified(state)
+        except Exception as error:  # noqa: BLE001 - reported as a ConfigError
+            raise ConfigError(
+                f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
+            ) from None
+
+    def encode(self, state: object) -> bytes:
+        """Return the object's fields by name, without verifying them."""
+        return cbor2.dumps(self._form.plain(state))
+
+    def take(self, state: object) -> SnapshotData:
+        """Return a verified snapshot. This call, or its chunks, raise `ValueError` otherwise."""
+        if hasattr(os, "fork") and has_more_values(state, INLINE_VALUES_MAX):
+            with suppress(OSError):  # to block is better than to let the log grow for ever
+                return chunks_from_child(partial(self._verified, state))
+        return self._verified(state)
+
+    def read(self, chunks: Iterator[bytes]) -> Any:
+        """Return the object in a snapshot; raise `MachineTooOld` if it does not fit the class."""
+        source = _Interruptible(b"".join(chunks))
+        try:
+            with source:
+                plain = cbor2.load(source)
+            return self._form.typed(plain)
+        except Exception as error:
+            raise MachineTooOld(
+                f"this release cannot read a snapshot of {self._name}, {error!r:.300}; nothing was "
+                f"restored, this server stops: install the newer release. If there is none, give "
+                f"fields their old names and types back, and new ones a default"
+            ) from error
+
+    def _verified(self, state: object) -> bytes:
+        try:
+            data = self.encode(state)
+            copy = self._form.typed(cbor2.loads(data))
+        except Exception as error:
+            place = self._failing_field(state)
+            raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
+        if found := difference(state, copy, STATE_DEPTH_MAX, exact=True):
+            raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
+        return data
+
+    def _failing_field(self, state: object) -> str:
+        for name, form in self._fields.items():
+            try:
+                form.arrives(getattr(state, name))
+            except Exception:  # noqa: BLE001 - the caller reports the error
+                return f"its field `{name}`"
+        return "it"
+
+
+class _Interruptible(io.BytesIO):
+    """Bytes that are read through Python code, so that other threads run while CBOR is decoded."""
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        return super().read(size)
+
+
+def field_types(state: Any) -> dict[str, Any]:
+    """Return the annotated types of an object's fields."""
+    hints = get_type_hints(type(state))
+    return {name: hints.get(name, Any) for name in field_names(state.__class__) or ()}

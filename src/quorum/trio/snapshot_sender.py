@@ -1,0 +1,88 @@
+"""Sends a leader's snapshot to followers, and replaces it if it is damaged."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from logging import ERROR, WARNING
+
+import trio
+from attrs import define, field
+
+from quorum.core.effects import SendSnapshot
+from quorum.core.events import SnapshotSent
+from quorum.core.messages import InstallSnapshot, NodeId, SnapshotMark
+from quorum.errors import QuorumError, StorageError
+from quorum.log import tell
+from quorum.net.link import Link
+from quorum.storage import Storage, StoredSnapshot
+from quorum.trio.counters import Counters
+from quorum.trio.inbox import Inbox
+from quorum.trio.snapshot_taker import SnapshotTaker
+
+
+@define
+class SnapshotSender:
+    """Carries out the `SendSnapshot` orders of one server."""
+
+    id: NodeId
+    storage: Storage
+    links: Link
+    taker: SnapshotTaker
+    inbox: Inbox
+    counters: Counters
+    _transfers: dict[NodeId, trio.CancelScope] = field(factory=dict)
+
+    def start(self, order: SendSnapshot, nursery: trio.Nursery) -> None:
+        """Begin a transfer; the inbox gets `SnapshotSent` when it has ended."""
+        self._transfers[order.to] = trio.CancelScope()
+        nursery.start_soon(self._run, order)
+
+    def cancel(self) -> None:
+        """End all transfers, because the next leader sends its own snapshot."""
+        for scope in self._transfers.values():
+            scope.cancel()
+
+    async def _run(self, order: SendSnapshot) -> None:
+        ok = False
+        with self._transfers[order.to]:
+            ok = await self._send(order)
+        del self._transfers[order.to]
+        self.counters.snapshots_sent += ok
+        self.counters.snapshots_failed += not ok
+        self.inbox.put(SnapshotSent(order.to, order.mark, ok))
+
+    async def _send(self, order: SendSnapshot) -> bool:
+        message = InstallSnapshot(order.term, order.round, order.mark)
+        try:
+            with closing(await self._open_snapshot(order.mark)) as snapshot:
+                await self.links.send_snapshot(order.to, message, snapshot)
+        except (OSError, QuorumError) as error:
+            tell(
+                WARNING,
+                "snapshot_not_sent",
+                "%(server)s could not give the snapshot at index %(index)d to %(peer)s, it will be "
+                "tried again: %(error)s",
+                server=self.id,
+                index=order.mark.index,
+                peer=order.to,
+                error=str(error),
+            )
+            return False
+        return True
+
+    async def _open_snapshot(self, mark: SnapshotMark) -> StoredSnapshot:
+        """Open a snapshot; if it is damaged, replace it first: the state in memory is valid."""
+        try:
+            return await self.storage.open_snapshot(mark)
+        except StorageError as error:
+            tell(
+                ERROR,
+                "snapshot_damaged",
+                "the snapshot at index %(index)d of %(server)s is damaged, so the server takes "
+                "another one: %(error)s",
+                server=self.id,
+                index=mark.index,
+                error=str(error),
+            )
+            await self.taker.request().wait()
+            raise
