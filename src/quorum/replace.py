@@ -1,24 +1,19 @@
-"""Let a new server take the place of a damaged one: `python -m quorum.replace DIRECTORY`.
+"""Set a damaged data directory aside: `python -m quorum.replace DIRECTORY`.
 
-A journal that is damaged before its last write has lost acknowledged entries, a term or a vote. The
-other servers still rely on them. If the server returned without them, it could elect a leader that
-lacks committed entries, or vote twice in a term. It cannot know what is missing, so the damaged
-journal is never used again. A server with a new name and an empty directory replaces it. That
-server catches up as a learner before it becomes a voter.
+A journal that is damaged elsewhere than in its last write has lost entries or votes that other
+servers rely on, so it cannot be repaired. The server starts again with an empty directory, which
+has a new server ID. It receives the state from the leader, and votes again when it has caught up.
 
-    1. Run this on the damaged server's directory, without --yes: it changes nothing, and tells what
-       is wrong. A directory that is sound is left alone, whatever the options.
-    2. Run it again with --yes. The directory is set aside, as DIRECTORY.damaged, and an empty one
-       takes its place, so that nothing can start from the old one by mistake.
-    3. Start a server on DIRECTORY under a NEW name, without founding members.
-    4. At the leader: `await server.replace_member(old, new, address)`. One change of members takes
-       the old one out and the new one in; it becomes a voter by itself once it has caught up.
-    5. When it is a voter, DIRECTORY.damaged can be deleted.
+    1. Run this without --yes. It describes the damage and changes nothing. It never touches an
+       intact directory.
+    2. Run it again with --yes. The directory becomes DIRECTORY.damaged, and an empty one takes its
+       place.
+    3. Start the server with its usual name and settings.
+    4. When it is ready, you can delete DIRECTORY.damaged.
 
-A majority of sound servers must be up for step 4. If there is none, see `quorum.recover`.
+A majority of the servers must be intact and running. If not, see `quorum.recover`.
 
-The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
-arguments.
+The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid options.
 """
 
 from __future__ import annotations
@@ -87,11 +82,9 @@ def describe(damage: Damage) -> Iterator[str]:
     if error.intact is not None:
         yield f"Up to entry {error.intact} it can be read. What came after, and votes since, are"
         yield "  lost here. What was committed is on other servers, as long as a majority is sound."
-    name = owner.node if owner is not None else "OLD"
     yield ""
     yield f"With --yes the directory becomes {damage.aside}, and an empty one takes its place. Then"
-    yield f"  start a server on it under a new name (never again as {name!r}), and at the leader:"
-    yield f"  await server.replace_member({name!r}, 'NEW', 'HOST:PORT')"
+    yield "  start the server under its usual name: it receives the state from the leader."
 
 
 def perform(damage: Damage) -> None:

@@ -83,7 +83,7 @@ def test_nothing_is_changed_without_yes(
     printed = capsys.readouterr().out
     assert "Server 'n1' of cluster 'blue'." in printed
     assert "is damaged at byte" in printed
-    assert "await server.replace_member('n1', 'NEW', 'HOST:PORT')" in printed
+    assert "start the server under its usual name" in printed
     assert "Nothing was changed" in printed
     assert before == content(directory)
     assert [directory] == list(directory.parent.iterdir())

@@ -51,3 +51,23 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         await cluster.stop(leader.id)
         leader = await cluster.leader()
         assert 22 == await leader.propose(b"newer")
+
+
+async def test_a_new_machine_takes_over_the_name_of_a_lost_one(cluster, autojump_clock):
+    """It has an empty disk and another address, and is needed for the next election."""
+    await cluster.start()
+    leader = await cluster.leader()
+    await leader.propose(b"x")
+    name = cluster.followers(leader)[0].id
+    await cluster.stop(name)
+    del cluster.storages[name]
+
+    await leader.replace_member(name, name, "10.0.0.9:8300")
+    await cluster.start(name)
+    await trio.sleep(3)
+    await cluster.stop(leader.id)
+
+    with trio.fail_after(10):
+        successor = await cluster.leader()
+    assert ((name, "10.0.0.9:8300"),) == successor.statistics().members.addresses
+    assert [b"x"] == await cluster.agree()

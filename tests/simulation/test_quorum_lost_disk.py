@@ -1,13 +1,10 @@
-"""Servers that lose their disk: replaced under a new name all is well, under the old one not.
+"""A server that has lost its disk is replaced by one with another name, in the middle of faults.
 
-A server whose disk is gone has forgotten whom it voted for and what it acknowledged. Others still
-count on both, under its name. So it must not come back under that name; a new server takes its
-place by a change of members. Here both ways are tried, in the same chaos.
+Servers that return under their own names are part of every sweep (the fault "wiped disk").
 """
 
 from __future__ import annotations
 
-from collections import deque
 from random import Random
 
 from attrs import define, evolve
@@ -16,11 +13,9 @@ from quorum.config import Config
 from quorum.core.events import MembersProposed
 from quorum.core.messages import Members
 from quorum.testing.simulation.faults import Faults, Pace
-from quorum.testing.simulation.invariants import Violation
 from quorum.testing.simulation.machines import ListsWorkload
 from quorum.testing.simulation.nemesis import Nemesis
 from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
 from quorum.testing.simulation.trace import Trace
 from quorum.testing.simulation.trial import Trial
 from quorum.testing.simulation.world import World
@@ -33,8 +28,6 @@ SPARES = ("n4", "n5", "n6", "n7")
 class DiskThief(Nemesis):
     """Takes a disk from time to time, and does what an operator would do then."""
 
-    careless: bool = False
-    """The operator starts the server again as it was, on an empty disk."""
     lost: Node | None = None
     taken: int = 0
     replaced: int = 0
@@ -47,25 +40,18 @@ class DiskThief(Nemesis):
     def _watch(self) -> None:
         if not self.active:
             return
-        if self.careless or self.lost is None:
+        if self.lost is None:
             self._steal()
         else:
             self._replace(self.lost)
-        pause = self.world.config.election_timeout * (10 if self.careless else 1)
+        pause = self.world.config.election_timeout
         self.world.after(pause * self.world.random.random(), self._watch)
 
     def _steal(self) -> None:
         world = self.world
-        names = VOTERS if self.careless else self._in_force().voters
+        names = self._in_force().voters
         node = world.nodes[world.random.choice(names)]
-        if self.careless:
-            world.crash(node, "disk lost")
-            self.taken += 1
-            node.disk = world.observer.disks[node.id] = SimulatedDisk.bootstrap(Members())  # type: ignore[index]
-            world.observer._terms.pop(node.id, None)  # the observer forgives what it has forgotten
-            for known in [vote for vote in world.observer._votes if vote[0] == node.id]:
-                del world.observer._votes[known]
-        elif self.replaced < len(SPARES):
+        if self.replaced < len(SPARES):
             node.frozen = True  # it is not started again
             world.crash(node, "disk lost")
             self.lost, self.taken = node, self.taken + 1
@@ -104,7 +90,7 @@ class DiskThief(Nemesis):
         return whole
 
 
-def trial(seed: int, *, careless: bool, steps: int) -> tuple[Trial, DiskThief]:
+def trial(seed: int, *, steps: int) -> tuple[Trial, DiskThief]:
     random = Random(seed)
     config = Config(snapshot_entries=50, tail_entries=5)
     world = World(
@@ -117,7 +103,7 @@ def trial(seed: int, *, careless: bool, steps: int) -> tuple[Trial, DiskThief]:
         workload=ListsWorkload.draw(random),
         trace=Trace(keep=False),
     )
-    thief = DiskThief(world, careless=careless)
+    thief = DiskThief(world)
     return Trial(seed, steps, len(VOTERS), world, thief), thief
 
 
@@ -125,19 +111,8 @@ def test_a_new_server_in_place_of_one_that_lost_its_disk_loses_nothing():
     """Several disks in a row, in a cluster that crashes and falls apart meanwhile."""
     replaced = 0
     for seed in range(1, 9):
-        one, thief = trial(seed, careless=False, steps=4000)
+        one, thief = trial(seed, steps=4000)
         report = one.report()
         assert [] == report.violations, str(report.violations[0])
         replaced += thief.replaced
     assert replaced > 8
-
-
-def test_a_server_that_comes_back_empty_under_its_name_is_caught():
-    """It votes at once, and the others count on what it had acknowledged."""
-    for seed in range(1, 101):
-        one, _ = trial(seed, careless=True, steps=600)
-        try:
-            deque(one.chaos(), maxlen=0)
-        except Violation:
-            return
-    raise AssertionError("nobody noticed")

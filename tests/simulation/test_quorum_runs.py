@@ -27,8 +27,9 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
         assert total.faults[fault], fault
     for fault in ("disk error", "slow disk", "unsynced write lost", "transfer", "members"):
         assert total.faults[fault], fault
-    assert total.faults["leader cut off"]
-    events = ("election", "step-down", "truncation", "joint configuration")
+    for fault in ("leader cut off", "slow links", "wiped disk", "second bootstrap"):
+        assert total.faults[fault], fault
+    events = ("election", "step-down", "truncation", "joint configuration", "disk replaced")
     quieter = ("snapshot taken", "snapshot in force", "learner promoted", "read under a lease")
     for event in (*events, *quieter):
         assert total.events[event], event

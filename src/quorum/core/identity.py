@@ -160,15 +160,30 @@ def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -
         f"{server_id} now. It receives the whole state again"
     )
     state.out.append(Report("disk_replaced", text))
+    _start_over(state, name, server_id)
+    return False
+
+
+def on_entries_lost(state: State, name: NodeId, peer: Progress) -> None:
+    """Replicate anew to a disk that lacks entries which it has acknowledged."""
+    text = (
+        f"finds that {name} lacks entries up to {peer.match} that it had acknowledged, and sends "
+        f"them again. Was its data directory restored from a copy? That can lose committed writes: "
+        f"start such a server with an empty directory instead"
+    )
+    state.warn("entries_lost", text)
+    _start_over(state, name, peer.server_id)
+
+
+def _start_over(state: State, name: NodeId, server_id: ServerId) -> None:
     state.peers[name] = Progress(
         next=state.log.last_index + 1,
-        since=state.round,
+        since=state.round + 1,
         contact=state.now,
         server_id=server_id,
         counts=state.log.members.counts(name, server_id),
     )
     state.disks_changed = True
-    return False
 
 
 def update_server_ids(state: State) -> None:

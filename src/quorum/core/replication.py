@@ -126,6 +126,9 @@ def on_append_reply(
         return  # not from a peer, or it answers no message that was sent since the peer was added
     if not identity.recognize(state, sender, peer, server_id):
         return
+    if reply.match is None and reply.hint_index < peer.match and reply.round > peer.acked:
+        identity.on_entries_lost(state, sender, peer)
+        return
     peer.contact, peer.version = state.now, reply.version
     peer.acked = max(peer.acked, reply.round)
     # A valid promise starts in the past, so cap it.

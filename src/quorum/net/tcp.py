@@ -40,7 +40,7 @@ from quorum.net.framing import FRAME_BYTES_MAX, FrameReader, frame
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer
-from quorum.net.tls import Tls, certificate_names
+from quorum.net.tls import Tls
 from quorum.net.wire import (
     Hello,
     Purpose,

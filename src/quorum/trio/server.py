@@ -17,7 +17,7 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Announce, Role
-from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, Term
+from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ConfigError, QuorumError
 from quorum.log import tell
@@ -129,8 +129,8 @@ class Server:
     async def add_member(self, name: NodeId, address: str | None = None) -> Index:
         """Add a new server as a learner, and return the index of the change.
 
-        It becomes a voter by itself once it has caught up. It must never have been a server of this
-        cluster. `address` is where the others reach it (`host:port`). Raises `ValueError` if it is
+        It becomes a voter by itself once it has caught up. Start it with an empty data
+        directory. `address` is where the others reach it (`host:port`). Raises `ValueError` if it is
         a member already, and the errors of `change_members`.
         """
         return await self._exchange_members(None, name, address)
@@ -146,9 +146,17 @@ class Server:
     async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
         """Replace a server by a new one in one change, and return its index.
 
-        See `add_member` and `remove_member`. The replacement for a learner is a learner, too.
+        See `add_member` and `remove_member`. The replacement of a learner is a learner, too.
+
+        A server that restarts under its name with an empty disk rejoins without this call. If it
+        has moved to another address, pass its name as both `old` and `new`.
         """
-        return await self._exchange_members(old, new, address)
+        statistics = self.statistics()
+        members = statistics.members
+        if old != new or old not in members.everyone:
+            return await self._exchange_members(old, new, address)
+        moved = attrs.evolve(members, addresses=[(old, address)] if address else [])
+        return await self.change_members(moved, expected=statistics.members_index)
 
     async def _exchange_members(
         self, old: NodeId | None, new: NodeId | None, address: str | None
@@ -190,6 +198,8 @@ class Server:
         Only the leader can. Without a name it chooses the voter that has most of the log and
         answered last. Call this before you stop a leader, so that the others need not wait for an
         election. The only voter stays leader.
+
+        It returns when the target leads. Otherwise it raises `ChangeRefused` or `NotLeader`.
         """
         waiter = self._pending.transfer(to or self._best_successor())
         self._inbox.wake()
@@ -284,6 +294,10 @@ class Server:
 
 def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
     """Raise `ConfigError` if the storage or the link names another server or cluster."""
+    try:
+        check_name(id)
+    except ValueError as error:
+        raise ConfigError(f"{error}; nothing was started") from None
     for what, names in (
         ("servers", [id, getattr(storage, "node", id), getattr(links, "id", id)]),
         ("clusters", [part.cluster for part in (storage, links) if hasattr(part, "cluster")]),

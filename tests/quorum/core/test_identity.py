@@ -5,9 +5,11 @@ from __future__ import annotations
 from itertools import count
 
 import pytest
+from attrs import evolve
 
-from quorum.core.effects import Refuse, Role
-from quorum.core.messages import Members, NodeId
+from quorum.core.effects import Refusal, Refuse, Report, Role
+from quorum.core.events import MembersProposed, Received
+from quorum.core.messages import AppendEntries, Identity, Members, NodeId, RequestVote
 
 MEMBERS = Members(voters=("a", "b", "c"))
 
@@ -106,3 +108,118 @@ def test_a_server_with_an_empty_disk_elects_no_leader_that_lacks_a_committed_ent
 
     group.pass_time(5.0)
     assert group.applied["b"] == group.applied["c"] == [b"x"]
+
+
+def reports(group, name):
+    return {report.event: report.text for report in group.effects(name, Report)}
+
+
+def test_an_empty_disk_replaces_the_lost_one_only_when_it_has_caught_up(group):
+    """Until then it is like a learner."""
+    wipe(group, "c")
+    group.pass_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
+
+    assert configured(group, "a")["c"] == "c1"
+    assert "rejoining" in reports(group, "c")
+
+
+def test_a_disk_that_is_needed_for_a_majority_stays_in_the_configuration(make_group):
+    """One of two servers was started without its volume. With the volume the cluster goes on."""
+    group, members = make_group(""), Members(voters=("a", "b"))
+    group.config = evolve(group.config, check_quorum=False)
+    for name in "ab":
+        original = group.add(name, members, server_id=f"{name}1")
+    group.elect("a")
+    group.add("b", members, server_id="b2")
+    group.pass_time(3.0)
+
+    group.nodes["b"] = original
+    group.pass_time(3.0)
+    group.propose(group.leader(), b"x")
+    group.settle()
+    assert group.applied[group.leader()] == [b"x"]
+
+
+def test_a_change_that_depends_on_a_lost_disk_is_refused(group):
+    """It could never be committed, and no further change could undo it."""
+    wipe(group, "c")
+    group.pass_time(3.0, lambda _s, _to, message: not getattr(message, "entries", ()))
+
+    (refusal,) = group.step("a", MembersProposed(99, Members(voters=("a", "c"))))
+    assert refusal.reason is Refusal.NO_MAJORITY
+
+
+def test_a_leader_is_elected_while_the_disks_of_new_voters_are_unknown(group):
+    """The simulator found a cluster without a leader for ever (seeds 8, 86 and 150)."""
+    group.step("a", MembersProposed(99, Members(voters=("a", "d", "e"))))
+    group.pass_time(3.0)
+    assert group.leader() is None
+
+    for name in "de":
+        group.add(name, Members(), server_id=f"{name}1")
+    group.pass_time(5.0)
+    assert configured(group, group.leader()) == {"a": "a1", "d": "d1", "e": "e1"}
+
+
+def test_a_vote_is_not_repeated_to_another_disk_of_the_candidate(group):
+    """Both disks could lead the same term."""
+    request = RequestVote(9, 99, 8, disrupt=True)
+    identity = group.nodes["c"].identity
+    for server_id in ("c1", "c1", "c2"):
+        group.step("b", Received("c", request, evolve(identity, server_id=server_id)))
+
+    assert [message.granted for _, _, message in group.mail] == [True, True, False]
+
+
+def test_a_server_of_another_cluster_is_ignored_with_both_ids(group, run):
+    """Also while it is still bootstrapping that cluster."""
+    before = group.nodes["b"].statistics()
+    entries = run(before.last_index + 1, before.term, b"foreign")
+    message = AppendEntries(before.term, before.last_index, before.last_term, 99, 1, entries)
+    for origin in (Identity("a9", "other"), Identity("a9", proposed_id="other"), Identity("a9")):
+        group.step("b", Received("a", message, origin))
+
+    assert group.nodes["b"].statistics() == before
+    assert f"other; its own ID is {before.cluster_id}" in reports(group, "b")["other_cluster"]
+
+
+def test_the_log_of_an_unfinished_bootstrap_is_discarded(make_group):
+    """Its first entry has the same index and term as that of the cluster that was founded."""
+    first, second = make_group(""), make_group("")
+    for name in MEMBERS.voters:
+        first.add(name, MEMBERS, server_id=f"{name}1")
+        second.add(name, MEMBERS, server_id=f"{name}2")
+    while not all(node.identity.proposed_id for node in first.nodes.values()):
+        first.pass_time(0.01, lambda _s, _to, message: not getattr(message, "match", 0))
+    name = next(name for name in MEMBERS.voters if name != first.leader())
+    second.pass_time(3.0, without(name))
+    assert second.nodes[second.leader()].statistics().last_term == 1
+
+    second.nodes[name] = first.nodes[name]
+    second.propose(second.leader(), b"x")
+    second.pass_time(3.0)
+    assert second.applied[name] == [b"x"]
+    assert len({node.identity.cluster_id for node in second.nodes.values()}) == 1
+
+
+def test_empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another(group):
+    """Two of three disks are lost: the operator decides what happens to the data on the third."""
+    wipe(group, "b")
+    wipe(group, "c")
+    group.pass_time(
+        5.0, lambda sender, _to, message: sender != "a" or not getattr(message, "entries", ())
+    )
+
+    assert group.leader() is None
+
+
+def test_a_disk_that_was_restored_from_a_copy_is_reported_and_catches_up(group):
+    """It has its old server ID, so the leader must not insist on what it has acknowledged."""
+    group.propose("a", b"x")
+    group.pass_time(1.0)
+    group.applied["c"] = []
+    group.add("c", MEMBERS, server_id="c1")
+    group.pass_time(1.0)
+
+    assert group.applied["c"] == [b"x"]
+    assert "restored from a copy" in reports(group, "a")["entries_lost"]

@@ -9,7 +9,7 @@ import pytest
 from quorum.config import Config
 from quorum.core.effects import Answer, Persist, Refuse, Send
 from quorum.core.events import ReadRequested, Received, Recovered, TransferRequested
-from quorum.core.messages import Members, RequestVote, SnapshotMark
+from quorum.core.messages import Members, RequestVote, SnapshotMark, TimeoutNow, VoteReply
 from quorum.core.raft import Raft
 from quorum.errors import ConfigError
 
@@ -121,3 +121,22 @@ def test_leases_need_check_quorum():
         Config(lease_drift=0.1, check_quorum=False)
     with pytest.raises(ConfigError):
         Config(lease_drift=-0.1)
+
+
+def test_a_failed_transfer_does_not_bring_the_lease_back(make_group):
+    """TimeoutNow may still arrive, and then the voters do not keep their promises."""
+    group = leased(make_group)
+    group.step("a", TransferRequested(100, "b"))
+    group.pass_time(2.0, lambda _s, _to, message: not isinstance(message, TimeoutNow))
+
+    assert "a" == group.leader()
+    assert [] == read(group, "a", 101)
+
+
+def test_a_voter_keeps_its_promise_in_a_term_that_it_learned_from_a_rejection(make_group):
+    """The leader of the older term still relies on it."""
+    group = leased(make_group)
+    group.step("b", Received("c", VoteReply(9, granted=False, pre_vote=True)))
+    group.step("b", Received("c", RequestVote(9, 99, 8)))
+
+    assert group.nodes["b"].statistics().vote is None

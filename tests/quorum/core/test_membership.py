@@ -357,3 +357,18 @@ def test_a_joining_learner_that_fell_silent_is_not_promoted(make_group):
     assert members == members_of(group, "a")
     group.pass_time(2.0)
     assert Members(voters=tuple("abcd")) == members_of(group, "a")
+
+
+@pytest.mark.parametrize("names", [("a", "a"), ("a", ""), (" ",), ("a\n",), ("a" * 256,), (1,)])
+@pytest.mark.parametrize("field", ["voters", "outgoing", "learners", "joining", "addresses"])
+def test_invalid_and_duplicate_names_are_rejected(field, names):
+    """Each would count as one more server."""
+    value = [(name, "host:1") for name in names] if field == "addresses" else names
+    with pytest.raises(ValueError, match="server"):
+        Members(**{field: value})
+
+
+def test_a_duplicate_name_from_a_peer_is_rejected():
+    """The wire format decodes configurations with this method."""
+    with pytest.raises(ValueError, match="twice"):
+        Members.from_bytes(Members(voters=("a", "b")).to_bytes().replace(b'"b"', b'"a"'))

@@ -5,9 +5,10 @@ from __future__ import annotations
 import random
 
 import pytest
+from attrs import evolve
 
 from quorum.config import Config
-from quorum.core.effects import Apply, Persist, Restore, Role, SendSnapshot, Snapshot, Trim
+from quorum.core.effects import Apply, Persist, Report, Restore, Role, SendSnapshot, Snapshot, Trim
 from quorum.core.events import (
     Applied,
     Compacted,
@@ -312,3 +313,69 @@ def test_a_snapshot_is_sent_to_a_newcomer_when_the_log_is_fully_compacted(make_g
 
     assert group.nodes["a"].statistics().commit == group.nodes["d"].statistics().commit
     assert len(group.effects("a", SendSnapshot)) >= 1
+
+
+def with_snapshot_on_its_way(make_group, config=SMALL):
+    """Return a group whose leader "a" has begun to send a snapshot to "c"."""
+    group = make_group(config=config)
+    group.elect("a")
+    away = group.nodes.pop("c")
+    fill(group, "a", 25)
+    group.nodes["c"] = away
+    group.pass_time(0.2)
+    assert len(group.snapshots) == 1
+    return group
+
+
+def test_the_log_is_kept_for_a_follower_that_receives_a_snapshot(make_group):
+    """One snapshot is enough under load. Afterwards the log shrinks again."""
+    group = with_snapshot_on_its_way(make_group)
+    fill(group, "a", 50)
+    group.send_snapshots()
+    group.pass_time(0.2)
+    assert group.nodes["c"].statistics().applied == group.nodes["a"].statistics().applied
+
+    fill(group, "a", 10)
+    statistics = group.nodes["a"].statistics()
+    assert statistics.first_index == statistics.snapshot_index - 1
+
+
+def test_the_log_that_is_kept_for_a_follower_has_a_limit(make_group):
+    """Beyond it the leader warns, and names the setting."""
+    group = with_snapshot_on_its_way(make_group, evolve(SMALL, catch_up_bytes_max=1000))
+    fill(group, "a", 50)
+
+    statistics = group.nodes["a"].statistics()
+    assert statistics.first_index == statistics.snapshot_index - 1
+    assert "catch_up_bytes_max" in group.effects("a", Report)[-1].text
+
+
+def test_a_follower_gets_one_snapshot_at_a_time(make_group):
+    """Also if its leader is elected again meanwhile."""
+    group = with_snapshot_on_its_way(make_group)
+    group.elect("b")
+    group.elect("a")
+    group.pass_time(1.0)
+
+    assert len(group.effects("a", SendSnapshot)) == 1
+
+
+def test_a_rejection_from_before_the_snapshot_does_not_cause_another(make_group):
+    """Heartbeats and the snapshot use different connections, so they overtake each other."""
+    group = with_snapshot_on_its_way(make_group)
+    group.now = group.nodes["a"].deadline
+    group.step("a")
+    group.deliver()
+    group.send_snapshots()
+    group.settle()
+
+    assert len(group.effects("a", SendSnapshot)) == 1
+
+
+def test_servers_take_snapshots_of_large_entries_at_different_times(make_group):
+    """The limit in bytes would be reached at the same entry everywhere."""
+    group = make_group(config=Config(snapshot_bytes=60))
+    group.elect("a")
+    fill(group, "a", 40)
+
+    assert len({group.effects(name, Snapshot)[0].mark.index for name in "abc"}) == 3

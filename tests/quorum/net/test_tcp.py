@@ -24,7 +24,15 @@ from quorum import (
     open_server,
 )
 from quorum.core.effects import Send
-from quorum.core.messages import AppendReply, InstallSnapshot, SnapshotMark, TimeoutNow
+from quorum.core.messages import (
+    AppendEntries,
+    AppendReply,
+    Entries,
+    Identity,
+    InstallSnapshot,
+    SnapshotMark,
+    TimeoutNow,
+)
 from quorum.net import connection, peer
 from quorum.net import snapshot_transfer as transfer
 from quorum.net import tcp as links
@@ -769,3 +777,27 @@ async def test_an_acceptor_may_speak_right_after_its_hello(pair):
 
     assert "bob" == hello.sender
     assert [encode(TimeoutNow(1))] == reader.feed(await ours.receive_some())
+
+
+async def test_a_new_identity_reaches_the_peers_on_open_connections(nursery):
+    """A server learns its cluster ID after it has connected."""
+    ann, at_ann = await open_links(nursery, "ann")
+    bob, at_bob = await open_links(nursery, "bob")
+    ann.learn("bob", bob.address)
+    identities = [Identity("a"), Identity("a", proposed_id="x"), Identity("a", "x")]
+    for count, at_ann.identity in enumerate(identities, 1):
+        ann.send([Send("bob", TimeoutNow(1))])
+        await wait_until(lambda count=count: len(at_bob.events) == count)
+
+    assert identities == [event.identity for event in at_bob.events]
+
+
+async def test_a_lower_limit_for_commands_does_not_keep_a_server_from_following(nursery):
+    """The log may hold commands from before the limit was lowered."""
+    ann, _ = await open_links(nursery, "ann")
+    bob, at_bob = await open_links(nursery, "bob", config=Config(command_bytes_max=100))
+    ann.learn("bob", bob.address)
+    entries = Entries(1, (1,), (0,), bytes(1), (bytes(3 << 20),))
+    ann.send([Send("bob", AppendEntries(1, 0, 0, 0, 1, entries))])
+
+    await wait_until(lambda: at_bob.events)

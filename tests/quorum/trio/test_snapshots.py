@@ -25,6 +25,7 @@ from quorum import (
     SnapshotFailed,
     Stopped,
     Storage,
+    StorageError,
     open_server,
 )
 from quorum.testing import FaultyDisk
@@ -111,7 +112,7 @@ async def test_writes_are_acknowledged_while_a_slow_snapshot_is_under_way(make_s
         assert 0 == server.statistics().snapshot_index
         machine.gate.set()
         await until(lambda: server.statistics().snapshot_index >= 20)
-        assert 21 == server.statistics().first_index
+        assert server.statistics().first_index > 20
         await until(lambda: server.counters().snapshots_taken >= 1)
     again = Chunked()
     async with opened(Sessions(again) if sessions else again, make_storage()) as server:
@@ -265,3 +266,87 @@ async def test_a_full_disk_in_the_middle_of_a_snapshot_stops_nothing(autojump_cl
         await trio.sleep(1)
         assert server.statistics().last_index == server.statistics().snapshot_index
         assert 0 == sum(".new" in name for name in disk.names(Path("/j")))
+
+
+async def test_a_snapshot_that_cannot_be_read_back_does_not_replace_the_log(
+    machine, autojump_clock
+):
+    """The disk has damaged it on the way."""
+
+    class Damaging(MemoryStorage):
+        async def open_snapshot(self, mark):
+            raise StorageError("the checksum is wrong")
+
+    async with opened(machine, Damaging(members=ALONE)) as server:
+        await server.wait_leader()
+        await server.propose(b"x")
+        with pytest.raises(SnapshotFailed, match="cannot be read back"):
+            await server.take_snapshot()
+        assert 1 == server.statistics().first_index
+
+
+async def test_a_caller_of_take_snapshot_is_answered_when_the_server_stops(machine, autojump_clock):
+    """Also while the snapshot is being saved."""
+
+    class Stalled(MemoryStorage):
+        async def save_snapshot(self, mark, data):
+            await trio.sleep_forever()
+
+    async def ask(server):
+        with pytest.raises(Stopped), trio.fail_after(10):
+            await server.take_snapshot()
+
+    async with trio.open_nursery() as nursery, opened(machine, Stalled(members=ALONE)) as server:
+        await server.wait_leader()
+        await server.propose(b"x")
+        nursery.start_soon(ask, server)
+        await trio.sleep(1)
+
+
+async def leave_behind(cluster, leader, name):
+    """Write so much without a follower that it needs a snapshot."""
+    cluster.network.isolate(name)
+    for _ in range(50):
+        await leader.propose(b"x")
+    await trio.sleep(1)
+    cluster.network.heal()
+    await trio.sleep(1)
+
+
+async def test_a_snapshot_that_is_replaced_before_it_is_restored_is_skipped(
+    cluster, autojump_clock
+):
+    """The newer snapshot has deleted it; that must not stop the server."""
+    cluster.config = CONFIG
+    await cluster.start()
+    leader = await cluster.leader()
+    name = cluster.followers(leader)[0].id
+    open_now, gate = cluster.storages[name].open_snapshot, trio.Event()
+
+    async def open_late(mark):
+        await gate.wait()
+        return await open_now(mark)
+
+    cluster.storages[name].open_snapshot = open_late
+    await leave_behind(cluster, leader, name)
+    cluster.network.isolate(name)
+    await trio.sleep(10)
+    await leave_behind(cluster, leader, name)
+    gate.set()
+
+    assert 100 == len(await cluster.agree())
+    assert 2 == cluster.servers[name].counters().snapshots_received
+
+
+async def test_a_leader_that_steps_down_ends_its_transfers(cluster, autojump_clock):
+    """Otherwise the follower would receive the snapshots of two leaders at once."""
+    cluster.config = CONFIG
+    await cluster.start()
+    leader = await cluster.leader()
+    behind, successor = cluster.followers(leader)
+    cluster.links[leader.id].send_snapshot = lambda *_: trio.sleep_forever()
+    await leave_behind(cluster, leader, behind.id)
+
+    await leader.transfer_leadership(successor.id)
+    assert 50 == len(await cluster.agree())
+    assert 1 == leader.counters().snapshots_failed

@@ -73,7 +73,7 @@ class Invariants:
     committed: list[tuple[Term, Chain]] = Factory(lambda: [(0, 0)])
     """The global committed log, by index."""
     commits: list[tuple[float, Index]] = Factory(lambda: [(0.0, 0)])
-    """When (true time) anybody first knew how much to be committed."""
+    """The true time at which each commit index was first reached."""
     lost_disks: list[tuple[NodeId, SimulatedDisk]] = Factory(list)
     """Disks that were wiped, with their last content."""
     _leaders: dict[Term, NodeId] = Factory(dict)
@@ -243,7 +243,7 @@ class Invariants:
         disk = self.disks[name]
         match message:
             case RequestVote(pre_vote=True) | VoteReply(pre_vote=True):
-                return  # a question and its answer bind nobody
+                return  # PreVote changes no durable state
             case VoteReply(term=term, granted=True) if (
                 self._votes.get((name, self.disks[name].server_id, term)) != to
             ):

@@ -45,7 +45,7 @@ class SimulatedDisk:
     snapshots: dict[Index, tuple[SnapshotMark, bytes]] = Factory(dict)
     queue: list[Order] = Factory(list)
     writing: int = 0
-    """How many orders at the head of the queue the write under way carries."""
+    """The number of queued operations in the current write."""
     server_id: ServerId = ""
     _terms: list[Term] = Factory(list)
     _stamps: list[int] = Factory(list)

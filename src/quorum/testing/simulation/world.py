@@ -320,7 +320,7 @@ class World:
         self.trace.ended(flight, arrived=arrived and node.up)
         if arrived and node.up:
             self.post(node, Received(sender, wire.decode(data), origin))
-        elif arrived:  # refused: by the time that this is heard the server may be back
+        elif arrived:  # connection refused; the server may be back before the sender notices
             hint = PeerStopped(node.id)
             self.after(self.spread(self.pace.network), self.post, self.nodes[sender], hint)
 

@@ -1,0 +1,49 @@
+"""quorum.core.transfer: a transfer succeeds only if its target leads."""
+
+from __future__ import annotations
+
+from quorum.core.effects import Answer, Refusal, Refuse
+from quorum.core.events import MembersProposed, TransferRequested
+from quorum.core.messages import Members, VoteReply
+
+
+def outcome(group, tag):
+    (found,) = [effect for effect in group.effects("a", Answer | Refuse) if effect.tag == tag]
+    return getattr(found, "reason", "success")
+
+
+def test_a_transfer_whose_target_is_not_elected_fails(make_group):
+    """The old leader has stepped down, but that is no success."""
+    group = make_group()
+    group.elect("a")
+    group.step("a", TransferRequested(99, "b"))
+    group.pass_time(3.0, lambda _s, to, message: to != "b" or not isinstance(message, VoteReply))
+
+    assert outcome(group, 99) is Refusal.NO_TAKEOVER
+
+
+def test_a_transfer_waits_for_the_end_of_a_membership_change(make_group):
+    """The target would lack the final configuration, and lose the election."""
+    group = make_group("ac")
+    group.add("b", Members())
+    group.elect("a")
+    group.slow_disks.add("c")
+    group.step("a", MembersProposed(98, Members(voters="abc")), TransferRequested(99, "b"))
+    group.settle()
+    assert group.leader() == "a"
+
+    group.slow_disks.clear()
+    group.sync("c")
+    group.settle()
+    assert (outcome(group, 99), group.leader()) == ("success", "b")
+
+
+def test_a_removed_leader_hands_over_at_once(make_group):
+    """No time passes, although commands keep arriving."""
+    group = make_group()
+    group.elect("a")
+    group.step("a", MembersProposed(99, Members(voters="bc")))
+    while group.deliver():
+        group.propose("a", b"x")
+
+    assert group.leader() in ("b", "c")

@@ -1,0 +1,171 @@
+"""Snapshots of replicated objects: verified, and made in a child process if they are large."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections import defaultdict, deque
+from datetime import UTC, datetime, timedelta, timezone
+from functools import reduce
+from typing import Any
+
+import cbor2
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import Config, ConfigError, SnapshotFailed, command
+from quorum.machine.child_process import chunks_from_child
+from quorum.machine.commands import ARGUMENT_DEPTH_MAX, encode
+from quorum.machine.determinism import MAGIC
+from quorum.machine.object_snapshot import INLINE_VALUES_MAX
+from quorum.machine.replicated_object import Replicated
+from quorum.machine.state_machine import snapshot_bytes
+from quorum.testing import open_cluster
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+LARGE = list(range(2 * INLINE_VALUES_MAX))
+
+
+def nested(depth, inner=0):
+    return reduce(lambda value, _: [value], range(depth), inner)
+
+
+@define
+class Shop:
+    """A state with fields whose values may not survive a snapshot."""
+
+    price: float = 0.0
+    opened: datetime = NOON
+    recent: deque[int] = field(factory=deque)
+    stock: dict[str, int] = field(factory=dict)
+    numbers: list[int] = field(factory=list)
+    anything: Any = 0
+
+    @command
+    def store(self, value: Any) -> None:
+        """Keep a value."""
+        self.anything = value
+
+    @command
+    def wrap(self, depth: int) -> None:
+        """Make the state deeper, by a command that is flat itself."""
+        self.anything = nested(depth, self.anything)
+
+    @command
+    def remember(self, recent: deque[int]) -> None:
+        """Keep a queue."""
+        self.recent = recent
+
+
+UNSUPPORTED = [
+    ("recent", deque([1], maxlen=3)),
+    ("opened", NOON.replace(tzinfo=None)),
+    ("opened", NOON.astimezone(timezone(timedelta(hours=2)))),
+    ("stock", defaultdict(int)),
+    ("stock", {"tea": 1.5}),
+    ("anything", nested(250)),
+    ("anything", nested(450)),
+    ("anything", object()),
+]
+
+
+@pytest.mark.parametrize(("name", "value"), UNSUPPORTED)
+def test_a_value_that_would_change_is_rejected_with_its_field(name, value):
+    """When the machine is opened, and in each snapshot, small or large."""
+    with pytest.raises(ConfigError, match=f"field `{name}"):
+        Replicated(Shop(**{name: value}))
+    for numbers in ([], LARGE):
+        machine = Replicated(Shop())
+        machine.state = Shop(numbers=numbers, **{name: value})
+        with pytest.raises(ValueError, match=f"field `{name}"):
+            snapshot_bytes(machine)
+
+
+@pytest.mark.parametrize("price", [1, 2**60 + 1, True, 1.5, -0.0, float("nan")])
+def test_a_number_comes_back_as_it_was(price):
+    """A restored replica must compute the same results as the others."""
+    restored = Replicated(Shop())
+    restored.restore(snapshot_bytes(Replicated(Shop(price))))
+
+    assert repr(price) == repr(restored.state.price)
+
+
+def test_an_argument_that_no_snapshot_could_hold_is_rejected():
+    """Before anything is written."""
+    with pytest.raises(TypeError, match=r"`value.* is nested too deeply"):
+        encode(Shop.store, nested(ARGUMENT_DEPTH_MAX + 1))
+    with pytest.raises(TypeError, match="`recent` would arrive"):
+        encode(Shop.remember, deque(maxlen=3))
+
+
+async def test_a_state_that_grows_too_deep_keeps_its_log(autojump_clock):
+    """So it survives a restart, and a later command can repair it."""
+    async with open_cluster(Shop, names=["a"], config=Config(tail_entries=0)) as cluster:
+        await cluster.replicas["a"].do(Shop.wrap, 210)
+        with pytest.raises(SnapshotFailed, match="anything"):
+            await cluster.servers["a"].take_snapshot()
+        await cluster.stop("a")
+        await cluster.start("a")
+        assert await cluster.replicas["a"].read(lambda shop: shop.anything == nested(210))
+
+        await cluster.replicas["a"].do(Shop.store, nested(ARGUMENT_DEPTH_MAX))
+        assert await cluster.servers["a"].take_snapshot()
+
+
+async def test_bytes_that_are_no_commands_stop_no_server(autojump_clock):
+    """Also if they look like a call, or like a comparison of states."""
+    calls = [[1, 2], ["store", 5], ["store", {"value": nested(350)}]]
+    payloads = [b"", MAGIC, MAGIC + b"\x01", MAGIC + b"\x81\x01", *map(cbor2.dumps, calls)]
+    async with open_cluster(Shop) as cluster:
+        await (await cluster.leader()).propose_many(payloads)
+        await trio.sleep(1)
+        assert [Shop()] * 3 == await cluster.settle()
+
+
+def test_a_large_state_is_serialized_elsewhere_as_it_was():
+    """Commands that are applied meanwhile are not in the snapshot."""
+    machine = Replicated(Shop(numbers=list(LARGE)))
+    expected, chunks = machine.encode_state(), machine.snapshot()
+    machine.state.numbers.clear()
+
+    assert not isinstance(chunks, bytes)
+    assert expected == b"".join(chunks)
+
+
+def test_without_a_child_process_the_server_takes_the_snapshot(monkeypatch):
+    """The system may refuse to fork."""
+
+    def refuse():
+        raise OSError("no memory")
+
+    monkeypatch.setattr(os, "fork", refuse)
+    machine = Replicated(Shop(numbers=LARGE))
+    assert machine.encode_state() == machine.snapshot()
+
+
+def test_a_child_that_is_killed_gives_an_error():
+    """An incomplete snapshot must not be saved."""
+    with pytest.raises(ValueError, match="was killed"):
+        b"".join(chunks_from_child(lambda: os.kill(os.getpid(), signal.SIGKILL)))
+
+
+def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path):
+    """It would keep ports and the lock of the data directory."""
+    reader, writer = os.pipe()
+    path = tmp_path / "pid"
+
+    def hang():
+        path.symlink_to(str(os.getpid()))
+        time.sleep(600)
+
+    chunks = chunks_from_child(hang)
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe:
+        assert b"" == pipe.read()
+    while not path.is_symlink():
+        assert b"" == next(chunks)
+    del chunks
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(path.readlink().name), 0)
