@@ -8,10 +8,12 @@ by its name.
 
 from __future__ import annotations
 
+import inspect
 import re
 import subprocess
 import sys
 from collections.abc import Callable
+from importlib import import_module
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -141,6 +143,33 @@ class CrashPoints:
                 except Violation as violation:
                     return Verdict(f"a crash at every effect: {violation.promise}", caught=True)
         return Verdict("a crash at every effect", caught=False)
+
+
+@frozen
+class Scenario:
+    """A test of `tests/quorum/core` that must fail. It runs in this process, which is faster."""
+
+    module: str
+    test: str
+
+    def watch(self, row: Row) -> Verdict:
+        """See `Watcher.watch`."""
+        names = vars(import_module("tests.quorum.core.conftest"))
+        names = names | vars(import_module(f"tests.quorum.core.test_{self.module}"))
+
+        def call(name: str) -> Any:
+            function = inspect.unwrap(names[name])
+            return function(*map(call, inspect.signature(function).parameters))
+
+        call(f"test_{self.test}")  # it passes while the rule is intact
+        by = f"tests/quorum/core/test_{self.module}.py::test_{self.test}"
+        with pytest.MonkeyPatch.context() as patch:
+            row.break_rule(patch)
+            try:
+                call(f"test_{self.test}")
+            except Exception:  # noqa: BLE001 - pytest reports any error as a failure, too
+                return Verdict(by, caught=True)
+        return Verdict(by, caught=False)
 
 
 @frozen

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
-from tests.sabotage import batteries, elections, membership, reads, replication, sessions, storage
+from tests.sabotage import (
+    batteries,
+    elections,
+    membership,
+    operation,
+    reads,
+    replication,
+    sessions,
+    storage,
+)
 from tests.sabotage.rows import Row
 
-CHAPTERS = (elections, replication, membership, reads, sessions, storage, batteries)
+CHAPTERS = (elections, replication, membership, reads, sessions, storage, operation, batteries)
 
 ROWS: dict[str, Row] = {
     row.name: row for chapter in CHAPTERS for row in vars(chapter).values() if isinstance(row, Row)

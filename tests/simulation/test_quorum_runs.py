@@ -12,8 +12,11 @@ import pytest
 
 from quorum.config import Config
 from quorum.machine.state_machine import CommandMachine
+from quorum.storage.journal_files import JournalFiles
 from quorum.testing.simulation import Faults, Report, run
+from quorum.testing.simulation.invariants import Violation
 from tests.simulation.raft.__main__ import main
+from tests.simulation.raft.soak import soak
 
 
 def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
@@ -197,3 +200,12 @@ def test_nonsense_options_are_refused(capsys):
 def test_a_repaired_majority_is_one_in_every_configuration_that_may_come(seed):
     """Learners that caught up before the repair may be made voters after it, some or all."""
     assert run(seed, steps=600).violations == []
+
+
+def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
+    """And the check notices a journal that deletes nothing."""
+    assert soak(1, 30)["entries applied"] > 500
+
+    monkeypatch.setattr(JournalFiles, "delete_unneeded", lambda _: None)
+    with pytest.raises(Violation, match="Bounded state"):
+        soak(1, 60)

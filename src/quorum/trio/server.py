@@ -129,9 +129,9 @@ class Server:
     async def add_member(self, name: NodeId, address: str | None = None) -> Index:
         """Add a new server as a learner, and return the index of the change.
 
-        It becomes a voter by itself once it has caught up. Start it with an empty data
-        directory. `address` is where the others reach it (`host:port`). Raises `ValueError` if it is
-        a member already, and the errors of `change_members`.
+        It becomes a voter by itself once it has caught up. Start it with an empty data directory.
+        `address` is where the others reach it (`host:port`). Raises `ValueError` if it is a member
+        already, and the errors of `change_members`.
         """
         return await self._exchange_members(None, name, address)
 

@@ -344,7 +344,11 @@ async def test_a_leader_that_steps_down_ends_its_transfers(cluster, autojump_clo
     await cluster.start()
     leader = await cluster.leader()
     behind, successor = cluster.followers(leader)
-    cluster.links[leader.id].send_snapshot = lambda *_: trio.sleep_forever()
+
+    async def hang(*_):
+        await trio.sleep_forever()
+
+    cluster.links[leader.id].send_snapshot = hang
     await leave_behind(cluster, leader, behind.id)
 
     await leader.transfer_leadership(successor.id)

@@ -16,6 +16,7 @@ from quorum.testing.simulation.report import Report
 from quorum.testing.simulation.trial import STEPS, run
 from tests.simulation.raft import link_table, search
 from tests.simulation.raft.links import HOLD_MIN
+from tests.simulation.raft.soak import soak
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -40,6 +41,9 @@ def main(arguments: list[str] | None = None) -> int:
         help="write seed-N.txt and seed-N-play.html into DIR (default: here) for each seed that "
         "has a violation, and always for a single seed",
     )
+    parser.add_argument(
+        "--soak", type=float, metavar="SECONDS", help="run real drivers and journals for so long"
+    )
     search.add_options(parser)
     link_table.add_options(parser)
     options = parser.parse_args(arguments)
@@ -56,6 +60,9 @@ def main(arguments: list[str] | None = None) -> int:
             parser.error(str(error))
         _write(search.search(options, budget, perf_counter))
         return 1 if options.failed else 0
+    if options.soak:
+        _write(f"at most {size} {what}" for what, size in soak(options.first, options.soak).items())
+        return 0
     if options.links:
         return _links(options)
     total = Report()
