@@ -66,7 +66,7 @@ def vote_for_a_name(patch):
     patch.setattr(election, "on_request_vote", lambda *arguments: vote(*arguments[:3]))
 
 
-@broken(Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election", TWICE))
+@broken(Seeds("Acknowledgement|Log Matching|Commit|Match|Safety|Vote|Election|clock", TWICE))
 def clusters_mix(patch):
     """Accepts messages of any cluster whose servers have the same names."""
     patch.setattr(identity, "is_same_bootstrap", lambda *_: True)

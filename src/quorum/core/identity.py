@@ -71,7 +71,7 @@ def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> 
         case AppendReply():
             return not message.match
         case AppendEntries() | InstallSnapshot():
-            return not ours
+            return not ours and state.commit == 0
         case RequestVote() if ours:  # the refusal tells the candidate that a cluster exists
             state.send(sender, VoteReply(state.term, granted=False, pre_vote=message.pre_vote))
             return False

@@ -59,6 +59,7 @@ from quorum.core.messages import (
     Forward,
     ForwardReply,
     Identity,
+    Index,
     InstallSnapshot,
     Kind,
     Members,

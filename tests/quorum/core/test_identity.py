@@ -199,7 +199,7 @@ def test_the_log_of_an_unfinished_bootstrap_is_discarded(make_group):
     second.propose(second.leader(), b"x")
     second.pass_time(3.0)
     assert second.applied[name] == [b"x"]
-    assert len({node.identity.cluster_id for node in second.nodes.values()}) == 1
+    assert len({node._state.log.slice(1, 2).payloads for node in second.nodes.values()}) == 1
 
 
 def test_empty_servers_that_hear_of_their_cluster_do_not_bootstrap_another(group):

@@ -12,7 +12,15 @@ from quorum.core.codec import pack
 from quorum.core.durability import HELD_MAX
 from quorum.core.effects import Persist, Refusal, Report, Send
 from quorum.core.events import MembersProposed, Proposed, Received, SnapshotArrived
-from quorum.core.messages import AppendEntries, Entries, Kind, Members, SnapshotMark, VoteReply
+from quorum.core.messages import (
+    AppendEntries,
+    Entries,
+    Identity,
+    Kind,
+    Members,
+    SnapshotMark,
+    VoteReply,
+)
 from quorum.core.screening import TERM_STEP_MAX
 from quorum.net import wire
 from quorum.storage.replay import Replay
@@ -120,7 +128,9 @@ def attack(group, random):
         message = wire.decode(wire.encode(random_message(random, group.nodes[name].statistics())))
     except ProtocolError:
         return
-    group.step(name, Received(sender, message))
+    own = group.nodes[name].identity
+    origins = (*[group.nodes.get(sender, group.nodes[name]).identity] * 4, own, Identity("x", "y"))
+    group.step(name, Received(sender, message, random.choice(origins)))
     if isinstance(message, messages.InstallSnapshot):
         group.step(name, SnapshotArrived(sender, message.term, message.round, message.mark))
 
@@ -129,6 +139,8 @@ def test_no_message_makes_a_core_fail(make_group):
     """All that it sends afterwards can be encoded, and it can restart from all that it writes."""
     for seed in range(60):
         group, random = make_group(config=Config(snapshot_entries=4, tail_entries=1)), Random(seed)
+        for name in "abc" if seed % 2 else "":
+            group.add(name, Members(voters="abc"), server_id=name)
         group.elect("a")
         for _ in range(60):
             attack(group, random)
