@@ -21,21 +21,21 @@ import pytest
 from attrs import define
 
 ROOT = Path(__file__).resolve().parents[1]
-PAGE = (ROOT / "docs" / "runbooks.md").read_text()
+PAGE = (ROOT / "docs" / "operations.md").read_text()
 FAKE = Path(__file__).with_name("fake_systemctl.py")
 SECONDS_MAX = 150.0
 """For all commands of a runbook."""
 
 STORIES = {
     "a day, and two fires": (
-        "Is it well?",
-        "Upgrade, one server after the other",
+        "Check the cluster",
+        "Restart or upgrade",
         "Add a server",
         "Remove a server",
         "A majority is lost for good",
     ),
     "a bad disk": ("A disk is lost, or damaged",),
-    "wrong data": ("Back up", "Restore a backup", "The others get new names"),
+    "wrong data": ("Back up", "Restore a backup", "Rebuild the cluster"),
 }
 """Runbooks that are followed one after the other, by three servers that were well before."""
 
@@ -151,12 +151,12 @@ def test_a_runbook_leads_where_it_says(night, story):
     """Every command succeeds, and what was written before is there at every server after it."""
     settings = (ROOT / "deploy" / "kv.toml").read_text()
     (night.home / "etc" / "kv.toml").write_text(night.place(settings))
-    night.run(f"{commands()['']}\nsystemctl enable --now kv@n1 kv@n2 kv@n3; ready 10.0.0.3")
+    night.run(f"{commands()['Runbooks']}\nsystemctl enable --now kv@n1 kv@n2 kv@n3; ready 10.0.0.3")
     assert "ok\n" == night.ask("1", "PUT")
 
     for title in STORIES[story]:
         befall(night, title)
-        night.run(f"{commands()['']}\n{commands()[title]}")
+        night.run(f"{commands()['Runbooks']}\n{commands()[title]}")
 
     hosts = ("3",) if "fires" in story else ("1", "2", "3")
     assert ["green"] * len(hosts) == [night.ask(host) for host in hosts]
@@ -165,4 +165,4 @@ def test_a_runbook_leads_where_it_says(night, story):
 def test_every_runbook_is_followed():
     """No command in the page is out of the tests' sight."""
     followed = {title for story in STORIES.values() for title in story}
-    assert {"", *followed} == {*commands()}
+    assert {"Runbooks", *followed} == {*commands()}

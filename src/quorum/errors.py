@@ -166,8 +166,8 @@ class CorruptJournal(StorageError):
     """Damage that no crash explains. Nothing was changed: restore the file, or replace the server.
 
     To replace it run `python -m quorum.replace DIRECTORY`, which sets the directory aside; then
-    start a server under a new name, which gets everything from the others, and tell the leader
-    (`Server.replace_member`). The message contains all fields.
+    start the server again, and it receives the state from the leader. The attributes repeat the
+    details of the message for programs.
     """
 
     file: str = ""

@@ -36,7 +36,7 @@ from typing import Any, Final, TypedDict
 from attrs import Attribute, field, frozen
 
 from quorum.config import Config
-from quorum.core.messages import Members, NodeId
+from quorum.core.messages import Members, NodeId, check_name
 from quorum.errors import ConfigError
 from quorum.net.tcp import TcpLinks
 from quorum.net.tls import Tls
@@ -114,6 +114,11 @@ class Settings:
                     f"address of its own"
                 )
         _parse_address(self.listen, "listen")
+        for name in (self.name, *self.members):
+            try:
+                check_name(name)
+            except ValueError as error:
+                raise ConfigError(str(error)) from None
 
     def parts(self) -> Parts:
         """Return new arguments for `open_server`. No file is opened yet."""

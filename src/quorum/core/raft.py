@@ -310,9 +310,9 @@ class Raft:
             replication.advance_commit(state)
             if state.founding:
                 identity.found(state)
-            membership.leave_joint(state)
             if state.disks_changed:
                 identity.update_server_ids(state)
+            membership.leave_joint(state)
             membership.promote_learners(state)
             reads.start_early_reads(state)
             replication.replicate(state)

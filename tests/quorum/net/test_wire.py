@@ -50,13 +50,15 @@ from quorum.net.wire import (
 )
 
 NUMBERS = st.integers(0, 2**64 - 1)
-NAMES = st.text(st.characters(exclude_categories=["Cs"]), min_size=1, max_size=NAME_BYTES_MAX // 4)
+NAMES = st.text(
+    st.characters(exclude_categories=["C", "Z"]), min_size=1, max_size=NAME_BYTES_MAX // 4
+)
 MEMBERS = st.builds(
     Members,
-    st.lists(NAMES, max_size=4),
-    st.lists(NAMES, max_size=2),
-    st.lists(NAMES, max_size=2),
-    st.lists(st.tuples(NAMES, NAMES), max_size=3),
+    st.lists(NAMES, unique=True, max_size=4),
+    st.lists(NAMES, unique=True, max_size=2),
+    st.lists(NAMES, unique=True, max_size=2),
+    st.dictionaries(NAMES, NAMES, max_size=3).map(dict.items),
 )
 ENTRIES = st.builds(
     lambda first, rows: Entries(
@@ -232,7 +234,8 @@ def test_a_lying_header_allocates_nothing() -> None:
     assert peak < 30_000
 
 
-IDENTITIES = st.builds(Identity, st.just("") | NAMES, st.just("") | NAMES)
+IDS = st.text("0123456789abcdef", max_size=32)
+IDENTITIES = st.builds(Identity, IDS, IDS, IDS)
 
 
 @given(NAMES, NAMES, st.sampled_from(Purpose), IDENTITIES)
