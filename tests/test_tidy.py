@@ -118,6 +118,7 @@ def test_each_file_of_a_core_has_its_test_file(package):
         "events",
         "effects",
         "values",
+        "statistics",
     }  # covered by the rules that use them
     for path in (ROOT / "src" / package / "core").glob("*.py"):
         if path.stem not in exempt:
