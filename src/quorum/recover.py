@@ -111,9 +111,8 @@ def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
             f"one that has the data"
         )
     before, index = found.mark.members, found.mark.members_index
-    for entry in found.entries:
-        if entry.kind is Kind.MEMBERS:
-            before, index = Members.from_bytes(entry.payload), entry.index
+    for at, payload in found.entries.of_kind(Kind.MEMBERS):
+        before, index = Members.from_bytes(payload), at
     addresses = {**dict(before.addresses), **dict(members.addresses)}
     kept = tuple(pair for pair in addresses.items() if pair[0] in members.voters)
     layout = Layout(directory, owner.node, owner.cluster)

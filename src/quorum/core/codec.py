@@ -21,12 +21,18 @@ length before anything is allocated, so memory stays within a small multiple of 
 from __future__ import annotations
 
 import struct
-from itertools import accumulate, chain, groupby, pairwise, repeat
+import sys
+from io import BytesIO
+from itertools import chain, groupby, repeat
 
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
+from quorum.core.payloads import PackedPayloads
 
 ENTRIES_MAX = 1 << 20
 """The limit on entries in one run. It is far above any `Config.entries_max`."""
+
+PACKED_ENTRIES_MIN = 16
+"""A run of so many entries is long enough to leave its payloads packed when it is loaded."""
 
 MEMBERS_BYTES_MAX = 1 << 16
 """The size limit of a configuration, enough for hundreds of servers with their addresses."""
@@ -50,8 +56,11 @@ def pack(entries: Entries) -> bytes:
     return entries.packed
 
 
-def unpack(data: bytes) -> Entries:
-    """Decode the output of `pack`; raise ValueError for any other input."""
+def unpack(data: bytes | memoryview) -> Entries:
+    """Decode the output of `pack`; raise ValueError for any other input.
+
+    Given a view, the payloads of a long run are not copied until they are used.
+    """
     size = len(data)
     if size < _HEADER.size:
         raise ValueError(f"a packed run has a header of {_HEADER.size} bytes, got {size}")
@@ -60,7 +69,7 @@ def unpack(data: bytes) -> Entries:
         raise ValueError(f"a run of {count} entries from index {first} is out of bounds")
     if size == _HEADER.size and count == term_runs == stamp_runs == 0:  # a heartbeat
         entries = Entries(first)
-        entries.packed = data
+        entries.packed = bytes(data)
         return entries
     offset = _HEADER.size
     kinds_at = offset + (term_runs + stamp_runs) * _RUN.size
@@ -70,16 +79,20 @@ def unpack(data: bytes) -> Entries:
         raise ValueError(f"a run of {count} entries does not fit in its {size} bytes")
     terms = _expand(data, offset, term_runs, count)
     stamps = _expand(data, offset + term_runs * _RUN.size, stamp_runs, count)
-    kinds = data[kinds_at:lengths_at]
+    kinds = bytes(data[kinds_at:lengths_at])
     if kinds.translate(None, _KINDS):
         raise ValueError("a run holds an entry of unknown kind")
     lengths = struct.unpack_from(f"<{count}I", data, lengths_at)
     if payloads_at + sum(lengths) != size:
         raise ValueError("the lengths of a run's payloads do not add up to its bytes")
-    edges = accumulate(lengths, initial=payloads_at)
-    payloads = tuple([data[start:stop] for start, stop in pairwise(edges)])
+    if count >= PACKED_ENTRIES_MIN and isinstance(data, memoryview):
+        compact = data[lengths_at:payloads_at].cast("I") if sys.byteorder == "little" else lengths
+        return Entries(first, terms, stamps, kinds, PackedPayloads(data[payloads_at:], compact))
+    source = BytesIO(data)
+    source.seek(payloads_at)
+    payloads = tuple(map(source.read, lengths))
     entries = Entries(first, terms, stamps, kinds, payloads)
-    entries.packed = data
+    entries.packed = bytes(data)
     return entries
 
 
@@ -137,7 +150,7 @@ def _runs(column: tuple[int, ...]) -> list[int]:
     return [number for value, same in groupby(column) for number in (value, len(tuple(same)))]
 
 
-def _expand(data: bytes, offset: int, runs: int, count: int) -> tuple[int, ...]:
+def _expand(data: bytes | memoryview, offset: int, runs: int, count: int) -> tuple[int, ...]:
     """Undo `_runs`; the lengths must add up to `count`, which bounds what is allocated."""
     flat = struct.unpack_from("<" + "QI" * runs, data, offset)
     lengths = flat[1::2]

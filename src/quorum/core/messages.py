@@ -8,7 +8,7 @@ figure, and to Ongaro's thesis by chapter.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
@@ -83,7 +83,8 @@ class Entries:
     stamps: tuple[int, ...] = ()
     """Cluster time in milliseconds, given by the leader that appended the entry (see `State`)."""
     kinds: bytes = b""
-    payloads: tuple[bytes, ...] = ()
+    payloads: Sequence[bytes] = ()
+    """A tuple, except in the log that a journal has loaded (see `quorum.core.payloads`)."""
     packed: bytes | None = field(default=None, eq=False, repr=False, init=False)
     """The run as `quorum.core.codec` packs it, kept once it is known, so that a run goes from the
     socket to the disk, or from the caller to all followers, with its bytes copied only once."""
@@ -100,6 +101,12 @@ class Entries:
     def last(self) -> Index:
         """Index of the last entry; one before `first` for an empty run."""
         return self.first + len(self.terms) - 1
+
+    def of_kind(self, kind: Kind) -> Iterator[tuple[Index, bytes]]:
+        """Yield the index and payload of each entry of this kind, without visiting the others."""
+        place = -1
+        while (place := self.kinds.find(kind, place + 1)) >= 0:
+            yield self.first + place, self.payloads[place]
 
     def slice(self, start: Index, stop: Index) -> Entries:
         """The part from index `start` up to, not including, index `stop`."""

@@ -255,7 +255,7 @@ def _read_forward(data: bytes) -> Forward:
     if kind != Kind.COMMAND:
         (payload,) = run.payloads
         _READ_CHANGE[kind](payload)
-    return Forward(term, context, run.payloads, Kind(kind), _optional(known, expected))
+    return Forward(term, context, tuple(run.payloads), Kind(kind), _optional(known, expected))
 
 
 def _read_forward_reply(data: bytes) -> ForwardReply:

@@ -106,16 +106,16 @@ def pack_trim(order: Trim, *, term: Term, vote: NodeId | None) -> bytes:
     return b"".join((*head, *_operation(_TRIM, trim)))
 
 
-def unpack_body(data: bytes) -> Body:
+def unpack_body(data: bytes | memoryview) -> Body:
     """Decode an opening, a write or a trim; raise ValueError for any other input."""
     try:
         if data[:1] == bytes([_OPENING]):
-            return _unpack_opening(data)
+            return _unpack_opening(bytes(data))
         if data[:1] == bytes([_WRITE]):
             return _unpack_write(data)
     except struct.error as error:
         raise ValueError(f"a record is cut short: {error}") from None
-    raise ValueError(f"a record of unknown kind {data[:1]!r}")
+    raise ValueError(f"a record of unknown kind {bytes(data[:1])!r}")
 
 
 def _unpack_opening(data: bytes) -> Opening:
@@ -139,7 +139,7 @@ def _unpack_opening(data: bytes) -> Opening:
     return Opening(node, cluster, outline, founded)
 
 
-def _unpack_write(data: bytes) -> Write:
+def _unpack_write(data: bytes | memoryview) -> Write:
     _, term = _WRITE_HEAD.unpack_from(data)
     vote, offset = _unpack_name(data, _WRITE_HEAD.size)
     orders: list[Persist | Trim] = []
@@ -151,10 +151,10 @@ def _unpack_write(data: bytes) -> Write:
         if kind == _ENTRIES:
             orders.append(Persist(0, term, vote, entries=unpack(content)))
         elif kind == _RESET:
-            orders.append(Persist(0, term, vote, reset=unpack_mark(content)))
+            orders.append(Persist(0, term, vote, reset=unpack_mark(bytes(content))))
         elif kind == _TRIM:
             first, base_term = _TRIM_HEAD.unpack_from(content)
-            orders.append(Trim(unpack_mark(content[_TRIM_HEAD.size :]), first, base_term))
+            orders.append(Trim(unpack_mark(bytes(content[_TRIM_HEAD.size :])), first, base_term))
         else:
             raise ValueError(f"an operation of unknown kind {kind}")
     if offset != len(data):
@@ -175,11 +175,11 @@ def _pack_name(name: str | None) -> bytes:
     return _LENGTH.pack(len(data)) + data
 
 
-def _unpack_name(data: bytes, offset: int) -> tuple[str | None, int]:
+def _unpack_name(data: bytes | memoryview, offset: int) -> tuple[str | None, int]:
     (length,) = _LENGTH.unpack_from(data, offset)
     offset += _LENGTH.size
     if length == _NO_NAME:
         return None, offset
     if offset + length > len(data):
         raise ValueError("a name is cut short")
-    return data[offset : offset + length].decode(), offset + length
+    return str(data[offset : offset + length], "utf-8"), offset + length

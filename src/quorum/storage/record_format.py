@@ -66,7 +66,7 @@ class Record:
     """Offset of its first byte in the file."""
     stop: int
     """Offset behind its last byte."""
-    body: bytes
+    body: memoryview
     chain_end: ChainEnd
     """The end of the chain if this is its last record."""
     previous: int
@@ -123,7 +123,7 @@ def read_record(data: bytes, start: int) -> Record | None:
     if checksum != _CHECK.unpack_from(data, check_at)[0]:
         return None
     chain_end = ChainEnd(sequence, checksum)
-    return Record(start, stop, data[body_at:check_at], chain_end, previous, file_size)
+    return Record(start, stop, memoryview(data)[body_at:check_at], chain_end, previous, file_size)
 
 
 def judge_tail(data: bytes, start: int, chain_end: ChainEnd) -> Tail:

@@ -13,6 +13,7 @@ from attrs import define, field
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Index, NodeId, ServerId, SnapshotMark, Term
+from quorum.core.payloads import join
 
 
 @define
@@ -109,7 +110,7 @@ class Replay:
             tuple(chain.from_iterable([run.terms for run in runs])),
             tuple(chain.from_iterable([run.stamps for run in runs])),
             b"".join([run.kinds for run in runs]),
-            tuple(chain.from_iterable([run.payloads for run in runs])),
+            join([run.payloads for run in runs]),
         )
         return Recovered(
             outline.term,
