@@ -32,6 +32,7 @@ async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
 def test_every_event_is_documented_with_its_fields(package):
     """The table lists exactly the fields that the logging calls pass."""
+    first_of_several = {"quorum": "founded", "rumor": "joined"}[package]
     told = {}
     for path in sorted((ROOT / "src" / package).rglob("*.py")):
         source = path.read_text()
@@ -42,7 +43,7 @@ def test_every_event_is_documented_with_its_fields(package):
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "tell":
                 event = node.args[1]
-                name = event.value if isinstance(event, ast.Constant) else "joined"
+                name = event.value if isinstance(event, ast.Constant) else first_of_several
                 told[name] = {keyword.arg for keyword in node.keywords}
     rows = re.findall(rf"^\| `{package}` \| (.*?) \| (.*?) \|", TEXT, re.MULTILINE)
     documented = {

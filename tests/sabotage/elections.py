@@ -6,9 +6,9 @@ from itertools import count
 
 from attrs import evolve
 
-from quorum.core import election, majority, membership, roles
+from quorum.core import election, majority, roles, transfer
 from quorum.core.effects import Persist
-from quorum.core.messages import AppendEntries
+from quorum.core.messages import AppendEntries, Members
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
@@ -25,10 +25,10 @@ def second_vote(patch):
     """A server grants a second vote in a term."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
+    def sabotaged(state, sender, request, server_id):
         if not request.pre_vote and request.term == state.term:
             state.vote = None
-        handle(state, sender, request)
+        handle(state, sender, request, server_id)
 
     patch.setattr(election, "on_request_vote", sabotaged)
 
@@ -119,10 +119,11 @@ def said_too_early(patch):
     patch.setattr(Raft, "_post", sabotaged)
 
 
-@broken(Seeds(ELECTED))
+@broken(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}))
 def votes_counted_by_number(patch):
     """A server counts votes, not voters, so that a repeated answer counts twice."""
     handle, number = election.on_vote_reply, count()
+    patch.setattr(Members, "may_vote", lambda it, name, _: it.is_voter(name.split()[0]))
     patch.setattr(
         election, "won", lambda members, votes: 2 * sum(votes.values()) > len(members.voters)
     )
@@ -149,12 +150,12 @@ def refused_vote_granted_later(patch):
     """Notes a candidate that it refused as the one it voted for, and says yes when asked again."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
+    def sabotaged(state, sender, request, server_id):
         if not request.pre_vote and (request.term, sender) == (state.term, state.vote):
             request = evolve(request, last_term=10**9, last_index=10**9)
-        handle(state, sender, request)
+        handle(state, sender, request, server_id)
         if not request.pre_vote and request.term == state.term and state.vote is None:
-            state.vote, state.hard_changed = sender, True
+            state.vote, state.vote_server_id, state.hard_changed = sender, server_id, True
 
     patch.setattr(election, "on_request_vote", sabotaged)
 
@@ -164,8 +165,8 @@ def log_not_compared(patch):
     """A server votes for candidates whose log is behind its own."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
-        handle(state, sender, evolve(request, last_term=10**9, last_index=10**9))
+    def sabotaged(state, sender, request, server_id):
+        handle(state, sender, evolve(request, last_term=10**9, last_index=10**9), server_id)
 
     patch.setattr(election, "on_request_vote", sabotaged)
 
@@ -175,8 +176,8 @@ def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
-        handle(state, sender, evolve(request, last_term=max(state.log.last_term, 1)))
+    def sabotaged(state, sender, request, server_id):
+        handle(state, sender, evolve(request, last_term=max(state.log.last_term, 1)), server_id)
 
     patch.setattr(election, "on_request_vote", sabotaged)
 
@@ -186,7 +187,7 @@ def both_must_be_newer(patch):
     """A server demands that a candidate's last term and its length are both at least its own."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
+    def sabotaged(state, sender, request, server_id):
         behind = request.last_index < state.log.last_index
         handle(state, sender, evolve(request, last_term=-1) if behind else request)
 
@@ -221,9 +222,9 @@ def newcomers_do_not_vote(patch):
     """A new voter refuses to vote until it learns of its promotion."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
+    def sabotaged(state, sender, request, server_id):
         if state.log.members.is_voter(state.id):
-            handle(state, sender, request)
+            handle(state, sender, request, server_id)
 
     patch.setattr(election, "on_request_vote", sabotaged)
 
@@ -259,8 +260,8 @@ def question_puts_election_off(patch):
     """A yes to PreVote counts as hearing from a leader."""
     handle = election.on_request_vote
 
-    def sabotaged(state, sender, request):
-        handle(state, sender, request)
+    def sabotaged(state, sender, request, server_id):
+        handle(state, sender, request, server_id)
         if request.pre_vote:
             state.heard = state.now
             state.restart_election_timer()
@@ -312,13 +313,7 @@ def asks_before_a_transfer(patch):
 def transfer_never_over(patch):
     """A leadership transfer never times out, so the leader refuses proposals for ever."""
 
-    def sabotaged(state):
-        transfer, peer = (
-            state.transfer,
-            state.peers.get(state.transfer.to if state.transfer else ""),
-        )
-        if transfer is not None and peer is not None and not transfer.sent:
-            transfer.deadline = float("inf")
+    def sabotaged(state, pending):
+        pending.deadline = float("inf")
 
-    patch.setattr(membership, "settle_transfer", lambda _: None)
-    patch.setattr(membership, "pursue_transfer", sabotaged)
+    patch.setattr(transfer, "pursue", sabotaged)

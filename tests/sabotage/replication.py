@@ -9,7 +9,7 @@ from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Persist
 from quorum.core.log import Log
 from quorum.core.majority import reached
-from quorum.core.messages import AppendReply
+from quorum.core.messages import AppendReply, Members
 from quorum.core.progress import Mode, Progress
 from quorum.core.raft import Raft
 from quorum.core.state import State
@@ -106,8 +106,9 @@ def learners_commit(patch):
 
     def sabotaged(members, values, absent):
         voters = (*members.voters, *members.learners)
-        return reached(evolve(members, voters=voters), values, absent)
+        return max(reached(it, values, absent) for it in (members, evolve(members, voters=voters)))
 
+    patch.setattr(Members, "counts", lambda *_: True)
     patch.setattr(replication, "reached", sabotaged)
 
 

@@ -47,7 +47,9 @@ def ended_session_taken_for_new(patch):
         if request is Request.COMMAND and key not in sessions._sessions:
             while len(sessions) >= sessions._limits.sessions_max:
                 sessions._sessions.popitem(last=False)
-            sessions._sessions[key] = _Session(ttl_ms=1_000_000, heard=sessions._clock)
+            sessions._sessions[key] = _Session(
+                ttl_ms=sessions._limits.ttl_ms, heard=sessions._clock
+            )
         return receive(sessions, index, envelope)
 
     patch.setattr(Sessions, "_receive", sabotaged)

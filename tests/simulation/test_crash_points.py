@@ -17,7 +17,7 @@ def test_the_script_has_one_of_everything():
     rig = play()
 
     counts = rig.observer.counts
-    assert 2 == counts["election"] == counts["step-down"] + 1
+    assert 3 == counts["election"] == counts["step-down"] + 1
     assert counts["snapshot taken"] >= 3
     assert counts["snapshot in force"] >= 2
     assert counts["joint configuration"] >= 1

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorum.testing.simulation import run
+from quorum.testing.simulation import Faults, run
 from quorum.testing.simulation.player import page
 from quorum.testing.simulation.trace import Note, Scene
 
@@ -22,7 +22,8 @@ BROWSER = shutil.which("chromium") or shutil.which("google-chrome") or ""
 @pytest.fixture(scope="module")
 def records():
     """A run with an election, writes, a partition, crashes and snapshots."""
-    return run(4, steps=400, trace=True).timeline
+    faults = Faults(timed=("crash", "leader cut off", "slow links"), interval=2.0)
+    return run(4, steps=800, faults=faults, trace=True).timeline
 
 
 def data_of(whole):
@@ -38,22 +39,22 @@ def test_an_election_and_a_write_are_reported_in_order(records):
     story = [frame["told"] for frame in data_of(page(records, title="t"))["frames"]]
     expected = [
         "n1 starts, with what is on its disk.",
-        "n2 hears no leader, and asks whether it would be elected.",
-        "n3 would vote for n2.",
-        "n2 begins term 1 and stands for election (no leader was heard).",
-        "n2 asks the others for their votes in term 1.",
-        "n1 votes for n2 in term 1.",
-        "A majority has voted for n2: it leads term 1.",
-        "n3 follows n2, the leader of term 1.",
-        "A majority has entry 1 on disk. n2 commits: nothing can undo it.",
-        "n1 hears that entry 1 is committed.",
-        "The network breaks: n2 is cut off.",
-        "The network is whole again.",
-        "A client asks n2. It writes entries 3 to 5 and tells the others.",
+        "n. hears no leader, and asks whether it would be elected.",
+        "n. would vote for n..",
+        r"n. begins term \d and stands for election \(no leader was heard\).",
+        r"n. asks the others for their votes in term \d.",
+        r"n. votes for n. in term \d.",
+        r"A majority has voted for n.: it leads term \d.",
+        r"n. follows n., the leader of term \d.",
+        "A client asks n.. It writes entr.* and tells the others.",
+        "A majority has entr.* on disk. n. commits: nothing can undo it.",
+        "n. hears that entr.* committed.",
     ]
-    places = [story.index(sentence) for sentence in expected]
-
-    assert places == sorted(places)
+    captions = iter(story)
+    for pattern in expected:
+        assert any(re.fullmatch(pattern, caption) for caption in captions), pattern
+    assert "The network is whole again." in story
+    assert any(caption.startswith("Some links are slow") for caption in story)
 
 
 def test_the_frames_add_up_to_what_the_servers_had(records):
@@ -128,7 +129,7 @@ def test_a_browser_plays_it(records):
     )
     still = shown(whole, elected)
 
-    assert re.search(told, still).group(1) == "A majority has voted for n2: it leads term 1."
+    assert re.search(told, still).group(1).startswith("A majority has voted for n")
     assert still.count(">leader</text>") == 1
     click = "document.getElementById('play').click(); tick(performance.now() + 5000)"
     played = shown(whole, elected, then=click)

@@ -117,7 +117,7 @@ def found(state: State) -> None:
     log, members = state.log, state.log.members
     state.founding = state.commit < state.term_start
     if not state.founding:
-        state.leader = state.id
+        state.leader, state.because = state.id, "elected"
     if log.last_index >= state.term_start:
         return  # it was appended before
     known = {name: peer.server_id for name, peer in state.peers.items() if peer.server_id}

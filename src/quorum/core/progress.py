@@ -38,6 +38,8 @@ class Progress:
     """When it last answered, in seconds."""
     match: Index = 0
     """The highest entry known to be durable there (matchIndex)."""
+    match_round: int = 0
+    """The round in which `match` last grew. Replies to later rounds cannot contradict it."""
     mode: Mode = Mode.PROBE
     acked: int = 0
     """The newest round it has answered."""

@@ -126,7 +126,7 @@ def on_append_reply(
         return  # not from a peer, or it answers no message that was sent since the peer was added
     if not identity.recognize(state, sender, peer, server_id):
         return
-    if reply.match is None and reply.hint_index < peer.match and reply.round > peer.acked:
+    if reply.match is None and reply.hint_index < peer.match and reply.round > peer.match_round:
         identity.on_entries_lost(state, sender, peer)
         return
     peer.contact, peer.version = state.now, reply.version
@@ -135,7 +135,8 @@ def on_append_reply(
     peer.promise = max(peer.promise, min(reply.promise, state.now + state.config.election_timeout))
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
-            peer.matched(reply.match)
+            if peer.matched(reply.match):
+                peer.match_round = state.round
             membership.watch_learner(state, sender, peer)
     elif (
         peer.mode is Mode.SNAPSHOT

@@ -268,7 +268,7 @@ def test_replies_of_other_terms(make_group):
 
     group.propose("a", b"not delivered")
     before = leader.statistics()
-    group.step("a", Received("b", AppendReply(term - 1, 99, before.last_index)))
+    group.step("a", Received("b", AppendReply(term - 1, leader._state.round, before.last_index)))
     assert (Role.LEADER, before.match) == (leader.statistics().role, leader.statistics().match)
 
     group.step("a", Received("b", AppendReply(term + 1, 99, None)))

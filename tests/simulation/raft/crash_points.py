@@ -47,6 +47,7 @@ class _Script:
         self.read()
         rig.add("d", members=Members())
         self.change(Members(voters=SUCCESSORS))
+        rig.wait(lambda: False, "the removed server notices", limit=1.1, strict=False)
         self.transfer("c")
         self.write(2)
         self.settle()

@@ -31,7 +31,8 @@ from quorum.core.messages import (
     NodeId,
     VoteReply,
 )
-from quorum.testing.simulation.invariants import Violation, is_quorum
+from quorum.testing.simulation.invariants import Violation
+from quorum.testing.simulation.logs import is_quorum
 from tests.simulation.raft.local import Local, LogEntry, Outcome, Post, Servers, digest
 
 

@@ -172,7 +172,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
         peer.told = 0
         peer.contact = 0.0
         if not rounds:
-            peer.since = peer.acked = 0
+            peer.since = peer.acked = peer.match_round = 0
     if not rounds:
         state.round = 0
     if not leases:

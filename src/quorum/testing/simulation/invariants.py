@@ -28,7 +28,17 @@ from typing import Any
 
 from attrs import Factory, define
 
-from quorum.core.effects import Apply, Effect, Persist, Restore, Role, Send, SendSnapshot, Snapshot
+from quorum.core.effects import (
+    Apply,
+    Effect,
+    Persist,
+    Report,
+    Restore,
+    Role,
+    Send,
+    SendSnapshot,
+    Snapshot,
+)
 from quorum.core.messages import (
     AppendReply,
     Entries,
@@ -44,7 +54,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Statistics
 from quorum.testing.simulation.differences import tell
-from quorum.testing.simulation.logs import Chain, Ledger, Log, View
+from quorum.testing.simulation.logs import Chain, Ledger, Log, View, is_quorum
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
 
 ROUNDING = 1e-7
@@ -151,6 +161,8 @@ class Invariants:
                     raise Violation("Snapshot", f"{name} restores what was never committed, {mark}")
                 view.applying = mark.index
                 self.counts["snapshot in force"] += 1
+            case Report("entries_lost", text):
+                raise Violation("Acknowledgement", f"{name} {text}")
             case Snapshot(mark) if mark.index != self.views[name].applying:
                 raise Violation("Snapshot", f"{name} ordered one out of place, {mark.index}")
             case _:
@@ -418,9 +430,7 @@ class Invariants:
         entry = view.log.at(commit)
         if entry is None or entry[0] != view.term:
             raise Violation("Commit", f"{name} counted replicas of an older term's {commit}")
-        durable = {
-            peer for peer, disk in self._counting(members) if self._holds(disk, commit, entry[0])
-        }
+        durable = {peer for peer, disk in self._counting(members) if disk.holds(commit, entry[0])}
         if not is_quorum(members, durable):
             raise Violation(
                 "Commit", f"{name} committed {commit}, durable only on {sorted(durable)}"
@@ -433,16 +443,3 @@ class Invariants:
         return [
             pair for pair in disks if pair[0] not in known or ids.get(pair[0]) == pair[1].server_id
         ]
-
-    @staticmethod
-    def _holds(disk: SimulatedDisk, index: Index, term: Term) -> bool:
-        return disk.mark.index >= index or disk.term_at(index) == term
-
-
-def is_quorum(members: Members, names: set[NodeId]) -> bool:
-    """Whether these servers are a majority; of both sets, when joint (§6). No learner counts."""
-    return bool(members.voters) and all(
-        sum(voter in names for voter in voters) * 2 > len(voters)
-        for voters in (members.voters, members.outgoing)
-        if voters
-    )

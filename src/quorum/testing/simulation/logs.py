@@ -124,3 +124,12 @@ class View:
     match: dict[NodeId, Index] = field(factory=dict)
     lease_end: float = float("-inf")
     """The true time until which this leader may answer reads without a round of messages."""
+
+
+def is_quorum(members: Members, names: set[NodeId]) -> bool:
+    """Whether these servers are a majority; of both sets, when joint (§6). No learner counts."""
+    return bool(members.voters) and all(
+        sum(voter in names for voter in voters) * 2 > len(voters)
+        for voters in (members.voters, members.outgoing)
+        if voters
+    )

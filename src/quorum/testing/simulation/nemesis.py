@@ -14,8 +14,7 @@ from quorum.core.events import MembersProposed, TransferRequested
 from quorum.core.messages import Members, NodeId
 from quorum.storage import new_server_id
 from quorum.testing.simulation.faults import Faults
-from quorum.testing.simulation.invariants import is_quorum
-from quorum.testing.simulation.logs import Log
+from quorum.testing.simulation.logs import Log, is_quorum
 from quorum.testing.simulation.node import Node
 from quorum.testing.simulation.second_cluster import bootstrap_again
 from quorum.testing.simulation.simulated_disk import SimulatedDisk

@@ -76,6 +76,10 @@ class SimulatedDisk:
         place = index - self.first
         return self._terms[place] if 0 <= place < len(self._terms) else None
 
+    def holds(self, index: Index, term: Term) -> bool:
+        """Return whether this entry is durable here, in the log or in the snapshot."""
+        return self.mark.index >= index or self.term_at(index) == term
+
     def begin(self) -> bool:
         """Start to write everything that waits; False if there is nothing or a write is on."""
         if self.writing or not self.queue:

@@ -197,6 +197,8 @@ def describe_fault(name: str, text: str, seconds: float) -> str:
             return f"{name} dies ({because})" + ("." if nothing else f", with {lost}.")
         case "sleeps":
             return f"{name} stands still for {seconds:.3f} s, and does not know it."
+        case "slow" if not name:
+            return f"Some links are slow for {seconds:.3f} s."
         case "slow":
             return f"The disk of {name} is slow for {seconds:.3f} s."
         case _:
