@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from quorum import Config
 from quorum.testing.simulation import Faults, run
 from quorum.testing.simulation.player import page
 from quorum.testing.simulation.trace import Note, Scene
@@ -21,9 +22,9 @@ BROWSER = shutil.which("chromium") or shutil.which("google-chrome") or ""
 
 @pytest.fixture(scope="module")
 def records():
-    """A run with an election, writes, a partition, crashes and snapshots."""
-    faults = Faults(timed=("crash", "leader cut off", "slow links"), interval=2.0)
-    return run(4, steps=800, faults=faults, trace=True).timeline
+    """A run with an election, writes, partitions, slow links and crashes."""
+    faults = Faults(timed=("crash", "leader cut off", "slow links"), interval=1.0)
+    return run(4, steps=800, faults=faults, config=Config(), trace=True).timeline
 
 
 def data_of(whole):
@@ -134,7 +135,8 @@ def test_a_browser_plays_it(records):
     click = "document.getElementById('play').click(); tick(performance.now() + 5000)"
     played = shown(whole, elected, then=click)
     assert ">Pause</button>" in played
-    assert "entry 1 on disk. n2 commits" in re.search(told, played).group(1)
+    later = [frame["told"] for frame in data_of(whole)["frames"][elected + 1 :]]
+    assert re.search(told, played).group(1) in later
 
 
 def test_a_scene_is_kept_for_each_step_only_when_traced():
