@@ -55,7 +55,13 @@ def test_an_election_and_a_write_are_reported_in_order(records):
     for pattern in expected:
         assert any(re.fullmatch(pattern, caption) for caption in captions), pattern
     assert "The network is whole again." in story
-    assert any(caption.startswith("Some links are slow") for caption in story)
+
+
+def test_slow_links_have_a_caption():
+    """It names no server, unlike that of a slow disk."""
+    slow = run(1, steps=200, faults=Faults(timed=("slow links",), interval=0.1), trace=True)
+
+    assert "Some links are slow" in page(slow.timeline, title="t")
 
 
 def test_the_frames_add_up_to_what_the_servers_had(records):

@@ -101,6 +101,7 @@ def on_other_bootstrap(state: State, sender: NodeId, message: AppendEntries) -> 
     """Handle AppendEntries when no entry here can match the leader's (`identity`, rule 5)."""
     if message.previous_index > 0:
         follow(state, sender)
+        state.leader_commit = max(state.leader_commit, message.commit)
         state.send(sender, state.reply(message.round, None))
         return
     if message.entries and state.log.last_index:

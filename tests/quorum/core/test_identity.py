@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from quorum.core.effects import Refusal, Refuse, Report, Role
-from quorum.core.events import MembersProposed, Received
+from quorum.core.events import MembersProposed, Received, SnapshotArrived
 from quorum.core.messages import AppendEntries, Identity, Members, NodeId, RequestVote
 
 MEMBERS = Members(voters=("a", "b", "c"))
@@ -223,3 +223,16 @@ def test_a_disk_that_was_restored_from_a_copy_is_reported_and_catches_up(group):
 
     assert group.applied["c"] == [b"x"]
     assert "restored from a copy" in reports(group, "a")["entries_lost"]
+
+
+def test_an_empty_server_is_not_ready_with_a_snapshot_that_is_behind(group):
+    """It learns the commit index also from the messages that it has to reject."""
+    leader = group.nodes["a"]
+    mark = leader._state.log.mark_at(leader.statistics().commit)
+    group.propose("a", b"x")
+    group.pass_time(0.2)
+    wipe(group, "c")
+    group.pass_time(0.2)
+
+    group.step("c", SnapshotArrived("a", mark.term, 1, mark))
+    assert not group.nodes["c"].statistics().caught_up
