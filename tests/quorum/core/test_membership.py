@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from quorum.config import Config
@@ -363,7 +365,7 @@ def test_a_joining_learner_that_fell_silent_is_not_promoted(make_group):
 @pytest.mark.parametrize("field", ["voters", "outgoing", "learners", "joining", "addresses"])
 def test_invalid_and_duplicate_names_are_rejected(field, names):
     """Each would count as one more server."""
-    value = [(name, "host:1") for name in names] if field == "addresses" else names
+    value: Any = [(name, "host:1") for name in names] if field == "addresses" else names
     with pytest.raises(ValueError, match="server"):
         Members(**{field: value})
 

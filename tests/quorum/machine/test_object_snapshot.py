@@ -147,8 +147,12 @@ def test_without_a_child_process_the_server_takes_the_snapshot(monkeypatch):
 
 def test_a_child_that_is_killed_gives_an_error():
     """An incomplete snapshot must not be saved."""
+
+    def die():
+        os.kill(os.getpid(), signal.SIGKILL)
+
     with pytest.raises(ValueError, match="was killed"):
-        b"".join(chunks_from_child(lambda: os.kill(os.getpid(), signal.SIGKILL)))
+        b"".join(chunks_from_child(die))
 
 
 def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path):

@@ -25,6 +25,7 @@ from quorum import (
 )
 from quorum.batteries import Dict, Queue
 from quorum.machine.commands import command_of, encode
+from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing.simulation import run
 
 
@@ -235,7 +236,7 @@ def test_a_snapshot_has_all_of_the_state(puts, thing):
     commands = [encode(Basket.put, Item(name), times=times) for name, times in puts]
     machine, other = Replicated(Basket()), Replicated(Basket())
     machine.apply(log(*commands, encode(Basket.keep, thing)))
-    other.restore(machine.snapshot())
+    other.restore(snapshot_bytes(machine))
 
     assert machine.state == other.state
     assert list(machine.state.counts) == list(other.state.counts)
@@ -283,7 +284,7 @@ def test_a_newer_release_reads_what_an_older_one_wrote():
     entries = log(encode(Account.pay, 5), encode(Account.pay, 6))
     assert old.apply(entries) == new.apply(entries)
 
-    new.restore(old.snapshot())
+    new.restore(snapshot_bytes(old))
     assert NewAccount(11) == new.state
 
 
@@ -327,7 +328,7 @@ def test_a_server_stops_before_a_snapshot_that_it_does_not_know():
     """An unknown field must not be dropped silently."""
     machine = Replicated(Account())
     with pytest.raises(MachineTooOld, match=r"closed.* install the newer release"):
-        machine.restore(Replicated(NewAccount(3)).snapshot())
+        machine.restore(snapshot_bytes(Replicated(NewAccount(3))))
 
 
 def test_an_invalid_payload_stops_no_server():
@@ -404,7 +405,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
     )
     whole.apply(log(whole.find((), Dict.put).encode((), 1, (1, pear), {})))
     for machine in (shop, whole):
-        machine.restore(machine.snapshot())
+        machine.restore(snapshot_bytes(machine))
     assert ({1: pear}, [noon], {1: pear}) == (
         shop.state.items.items,
         list(shop.state.times.items),

@@ -13,6 +13,7 @@ from quorum.config import Config
 from quorum.core.codec import MEMBERS_BYTES_MAX
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
+    NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
     Entries,
@@ -35,7 +36,6 @@ from quorum.net.framing import FRAME_BYTES_MAX
 from quorum.net.wire import (
     CHUNK_BYTES_MAX,
     COMMANDS_MAX,
-    NAME_BYTES_MAX,
     VERSION,
     Hello,
     Purpose,

@@ -39,7 +39,7 @@ def test_read_undoes_seal(body: bytes, sequence: int, checksum: int) -> None:
 
     assert record is not None
     assert (record.start, record.stop) == (6, 6 + FRAME_SIZE + len(body))
-    assert (record.body, record.chain_end, record.file_size) == (body, chain_end, 77)
+    assert (bytes(record.body), record.chain_end, record.file_size) == (body, chain_end, 77)
     assert record.continues(ChainEnd(sequence, checksum))
 
 

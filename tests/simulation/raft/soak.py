@@ -11,6 +11,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import trio
 from attrs import asdict, has
@@ -57,7 +58,7 @@ class Total(CommandMachine):
         self.total = int(snapshot)
 
 
-def largest_collection(part: object, depth: int = 2) -> int:
+def largest_collection(part: Any, depth: int = 2) -> int:
     """Return the length of the longest collection in a driver, or in its parts."""
     if isinstance(part, list | dict | set | deque):
         return len(part)
