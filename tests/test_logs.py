@@ -26,7 +26,7 @@ async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
             leader = await cluster.leader()
     elected = next(one for one in caplog.records if getattr(one, "role", "") == "leader")
     assert ("announced", leader.id, leader.term) == (elected.event, elected.server, elected.term)
-    assert f"Raft: node {leader.id} is leader, term {leader.term}" == (elected.getMessage())
+    assert f"Raft: node {leader.id} is leader, term {leader.term} (elected)" == elected.getMessage()
 
 
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
