@@ -19,6 +19,7 @@ BENCHMARKS = {
     "facades": "callers that are tasks of asyncio, or threads, beside tasks of trio",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
+    "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all of the cluster's, written as docs/performance.md",
 }

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import BENCHMARKS
+from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import Program
 from benchmarks.show import bars
 
@@ -22,6 +23,8 @@ REPORTED = {"throughput", "latency", "reads", "failover", "core", "growth"}
 @pytest.mark.parametrize("name", [name for name in BENCHMARKS if name not in REPORTED])
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """In its quick mode, as a table."""
+    if name == "page" and CHROMIUM is None:
+        pytest.skip(NO_CHROMIUM)
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
 

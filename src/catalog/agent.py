@@ -30,6 +30,7 @@ from catalog.node.anti_entropy import AntiEntropy
 from catalog.node.join import other_datacenter
 from catalog.node.keys import change_keys
 from catalog.node.members import KnownAgents
+from catalog.node.problems import ProblemReports
 from catalog.node.unique_name import UniqueName
 from catalog.requests import (
     AgentDetails,
@@ -108,6 +109,8 @@ class Parts:
     """The WAN gossip pool; `None`: this agent is not in it."""
     nursery: trio.Nursery
     random: Random
+    wall_clock: Callable[[], float]
+    problems: ProblemReports
     replica: Replica | None = None
     """`None` until a server takes part in Raft."""
     autopilot: Autopilot | None = None

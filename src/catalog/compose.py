@@ -42,6 +42,7 @@ from catalog.node.keyring import load_keyring
 from catalog.node.local import NODE
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import open_record
+from catalog.node.problems import ProblemReports
 from catalog.node.raft_cluster import RaftCluster
 from catalog.node.user_events import UserEvents
 from catalog.requests import handlers_of
@@ -53,6 +54,8 @@ from catalog.server.bootstrap_task import Bootstrap, follow_servers
 from catalog.server.coordinates import CoordinateBatches
 from catalog.server.data_directory import DataDirectory, metadata_of
 from catalog.server.expiry import Expiry
+from catalog.server.history import HistoryServer
+from catalog.server.overview import OverviewServer
 from catalog.server.protection import Guard
 from catalog.server.reconciler import Reconciler
 from catalog.server.replica import Replica
@@ -79,6 +82,7 @@ async def compose(
     discover: rumor.Discovery | None = None,
     random: Random | None = None,
     machine: Callable[[], RestorableRegistry] = RestorableRegistry,
+    wall_clock: Callable[[], float] = trio.current_time,
 ) -> AsyncIterator[Agent]:
     """Run an agent until the block ends.
 
@@ -91,6 +95,7 @@ async def compose(
         discover: returns more addresses to join.
         random: the source of all random decisions.
         machine: makes the replicated state machine.
+        wall_clock: returns the time of day for the history, in seconds since 1970.
 
     Raises:
         StartError: the agent cannot run with these settings, or no address in `join` answers.
@@ -115,6 +120,7 @@ async def compose(
             pool=pool,
             nursery=nursery,
             random=random,
+            wall_clock=wall_clock,
             audit=stack.enter_context(open_audit(config.acl)),
         )
         agent = Agent(parts, trust)
@@ -176,6 +182,7 @@ def _connect(
     pool: Pool | None,
     nursery: trio.Nursery,
     random: Random,
+    wall_clock: Callable[[], float],
     audit: Audit,
 ) -> Parts:
     """Make the parts that all agents have."""
@@ -232,6 +239,8 @@ def _connect(
         pool=pool,
         nursery=nursery,
         random=random,
+        wall_clock=wall_clock,
+        problems=ProblemReports(gossip, access.ask_as_agent, config.data_dir, wall_clock()),
     )
 
 
@@ -266,6 +275,7 @@ def _start_node_tasks(parts: Parts) -> None:
     parts.nursery.start_soon(parts.registrations.follow, parts.agents)
     parts.nursery.start_soon(coordinate.run)
     parts.nursery.start_soon(checker.run)
+    parts.nursery.start_soon(parts.problems.run)
 
 
 async def _run_server(
@@ -313,19 +323,26 @@ async def _run_server(
             access = AccessServer(
                 replica, config.acl, datacenter=config.datacenter, directory=config.data_dir
             )
+            history = HistoryServer(replica, expiry, parts.access.reader, parts.wall_clock)
+            overview = OverviewServer(
+                replica, agents, parts.access.reader, parts.wall_clock, autopilot.outage
+            )
             answering = (
-                *(replica, autopilot, expiry, coordinates),
+                *(replica, autopilot, expiry, coordinates, history, overview),
                 *(Snapshots(replica), Subscriptions(replica)),
             )
             route.handlers = parts.access.of_server(handlers_of(*answering), replica, access)
             ready.set()
             async with trio.open_nursery() as nursery:
-                for part in (replica, autopilot, reconciler, expiry, coordinates):
+                for part in (replica, autopilot, reconciler, expiry, coordinates, history):
                     nursery.start_soon(part.run)
                 if config.acl.enabled:
                     nursery.start_soon(access.run)
                 nursery.start_soon(follow_servers, config.name, home, agents, links)
     except (quorum.QuorumError, OSError) as error:
+        if parts.replica and agents.founded:
+            route.handlers, route.problem = {}, "this server has stopped"  # the others answer
+            await parts.problems.report_crash(error)
         raise (AgentFailed if parts.replica else StartError)(str(error)) from error
 
 

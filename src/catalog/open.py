@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
@@ -62,7 +63,9 @@ async def open_catalog(
         if config.bind_wan is not None:
             wan = await stack.enter_async_context(_open_wan(config, config.bind_wan, trust))
             config = evolve(config, advertise_wan=format_address(wan.address))
-        agent = compose(config, network, home, wan=wan, trust=trust, discover=discover)
+        agent = compose(
+            config, network, home, wan=wan, trust=trust, discover=discover, wall_clock=time.time
+        )
         yield await stack.enter_async_context(agent)
 
 

@@ -30,8 +30,8 @@ from catalog.state.history import History
 from catalog.state.keys import KeyTable
 from catalog.state.locks import Locks
 from catalog.state.watch import WatchedRegistry
-from catalog.values.commands import Command, DeregisterService
-from catalog.values.wire import loads
+from catalog.values.commands import DeregisterService
+from catalog.values.wire import LogCommand, loads
 from tests.sabotage import datacenters
 from tests.sabotage.rows import Named, Row, broken
 from tests.sabotage.troubles import Troubles
@@ -262,7 +262,18 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
 )
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A server validates commands when they are applied: a later version would refuse old ones."""
-    patch.setattr(state, "decode", lambda payload: loads(payload, Command, validate=True))
+    patch.setattr(state, "decode", lambda payload: loads(payload, LogCommand, validate=True))
+
+
+@broken(
+    Named(
+        "tests/catalog/access/test_monitoring.py::test_hidden_items_are_neither_listed_nor_counted",
+        rows="tests.sabotage.registry",
+    )
+)
+def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
+    """The history shows events of services and keys that the caller may not read."""
+    patch.setattr("catalog.server.history.is_visible", lambda *_: True)
 
 
 ROWS: dict[str, Row] = {

@@ -142,6 +142,10 @@ class Authorizer:
             self._report(request, str(_denied(seen.hidden, caller)))
         return shown
 
+    async def permissions(self, request: Request[Any]) -> Permissions:
+        """Return the permissions of a request's sender."""
+        return (await self._caller(request)).permissions
+
     async def _caller(self, request: Request[Any], *, fresh: bool = False) -> Caller:
         secret = request.acl_token or ANONYMOUS.secret
         recovery = self._tokens.get(AgentToken.RECOVERY)

@@ -14,6 +14,7 @@ from catalog.access.agent_tokens import AgentTokens
 from catalog.access.audit import Audit
 from catalog.access.authorizer import Authorizer
 from catalog.access.facts import LocalFacts, RegistryFacts
+from catalog.access.needs import READ
 from catalog.access.resolver import RemoteResolver, ReplicaResolver
 from catalog.access.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.config.agent import AgentConfig
@@ -27,6 +28,7 @@ from catalog.requests import (
     ResolveToken,
     handlers_of,
 )
+from catalog.server.history import MayRead
 from catalog.server.replica import Replica
 from catalog.values.access import SetToken, Token
 from catalog.values.unchecked import replaced
@@ -78,6 +80,13 @@ class AccessControl:
         if self.config.acl.enabled and not request.acl_token:
             request = replaced(request, acl_token=self.tokens.agent)
         return await self.ask(request)
+
+    async def reader(self, request: Request[Any]) -> MayRead:
+        """Return what a request's sender may read, for handlers that filter their own results."""
+        if not self.config.acl.enabled or self.authorizer.report_only:
+            return lambda _resource, _name: True
+        permissions = await self.authorizer.permissions(request)
+        return lambda resource, name: permissions.allows(resource, READ, name)
 
     def of_agent(self, handlers: Handlers, local: LocalState) -> Handlers:
         """Return the handlers for requests about the agent itself."""

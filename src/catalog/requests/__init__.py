@@ -9,6 +9,7 @@ its fields, its result and the agents that can answer it: see `catalog.requests.
     reads           everything that is read from the catalog
     writes          commands for the replicated log
     operator        Raft configuration, leadership, autopilot, snapshots
+    monitoring      overview, history, holders of locks
     user_events     messages to all agents
     datacenters     the WAN gossip pool
     access          tokens, policies and roles
@@ -21,6 +22,7 @@ from catalog.requests import (
     agent,
     base,
     datacenters,
+    monitoring,
     operator,
     reads,
     registrations,
@@ -31,6 +33,7 @@ from catalog.requests.access import *
 from catalog.requests.agent import *
 from catalog.requests.base import *
 from catalog.requests.datacenters import *
+from catalog.requests.monitoring import *
 from catalog.requests.operator import *
 from catalog.requests.reads import *
 from catalog.requests.registrations import *
@@ -42,6 +45,7 @@ __all__ = (
     + agent.__all__
     + base.__all__
     + datacenters.__all__
+    + monitoring.__all__
     + operator.__all__
     + reads.__all__
     + registrations.__all__

@@ -16,6 +16,7 @@ from catalog.server.leader_task import repeat_while_leading
 from catalog.server.leases import SessionClock
 from catalog.server.replica import Replica
 from catalog.values.commands import DestroySession, batches
+from catalog.values.history import RecordExpiry
 from catalog.values.keys import Session
 from catalog.values.wire import encode
 
@@ -23,6 +24,8 @@ log = logging.getLogger("catalog")
 
 COLLECT_SECONDS: Final = 0.1
 """New sessions are noticed together, because thousands may come at once."""
+RECORDED_MAX: Final = 64
+"""Locks that expire together and get an event with this cause in the history."""
 
 
 class Expiry:
@@ -60,14 +63,27 @@ class Expiry:
         self._follow()
         return session if self._clock.renew(session_id, now=trio.current_time()) else None
 
+    async def remaining(self) -> dict[str, float]:
+        """Return the seconds until each session with a TTL expires, by ID."""
+        await self._begin()
+        self._follow()
+        return self._clock.remaining(now=trio.current_time())
+
     async def _end_expired(self) -> float:
         """End what has expired; return the seconds until the next session may expire."""
         await self._begin()
         self._follow()
         expired = self._clock.expired(now=trio.current_time())
+        tables = self._replica.registry.tables
+        lost = [
+            RecordExpiry(key, session.node, session.ttl or 0.0)
+            for session in filter(None, map(tables.sessions.get, expired))
+            for key in tables.keys.held(session.id)
+        ]
         for command in batches(map(DestroySession, expired)):
             await self._replica.server.propose(encode(command))
         if expired:
+            await self._replica.server.propose_many([encode(one) for one in lost[:RECORDED_MAX]])
             log.info("%d sessions expired", len(expired))
         return max(0.0, self._clock.deadline - trio.current_time())
 

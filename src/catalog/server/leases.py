@@ -69,6 +69,10 @@ class SessionClock:
         self._deadlines[id] = now + GRACE_FACTOR * self._ttls[id]
         return True
 
+    def remaining(self, *, now: float) -> dict[str, float]:
+        """Return the seconds until each session expires, by ID."""
+        return {session: deadline - now for session, deadline in self._deadlines.items()}
+
     def expired(self, *, now: float) -> tuple[str, ...]:
         """Return the sessions to destroy now, in the order in which they expired."""
         found = []

@@ -11,6 +11,7 @@
     coordinates     network coordinates
     autopilot       the autopilot's configuration
     history         the latest changes of services, for subscribers
+    timeline        the history for people; `causes` describes its events
     transactions    several steps that are carried out together, or not at all
     reads           the results of all read requests
     snapshot        the format of snapshots
@@ -44,6 +45,7 @@ from catalog.state.transactions import outcome, transact
 from catalog.values.access import AccessCommand
 from catalog.values.autopilot import RulesInForce
 from catalog.values.commands import Acquire, Batch, Operation, Release, Transaction
+from catalog.values.history import HistoryCommand
 from catalog.values.model import Change, Delta, KeyDelta, KeyValue, NodeView, Session, Update, View
 from catalog.values.results import Applied, Reason, Refusal
 from catalog.values.unchecked import replaced
@@ -92,10 +94,10 @@ class Registry:
     def apply(self, entries: Entries) -> Sequence[Applied]:
         """Apply commands, and return a result for each; never raise."""
         self._updates.clear()
-        rows = zip(entries.stamps, entries.payloads, strict=True)
+        rows = zip(entries.terms, entries.stamps, entries.payloads, strict=True)
         return [
-            self._apply(index, stamp, payload)
-            for index, (stamp, payload) in enumerate(rows, entries.first)
+            self._apply(index, term, stamp, payload)
+            for index, (term, stamp, payload) in enumerate(rows, entries.first)
         ]
 
     def snapshot(self) -> Iterator[bytes]:
@@ -236,9 +238,10 @@ class Registry:
 
     # One entry.
 
-    def _apply(self, index: int, stamp: int, payload: bytes) -> Applied:
+    def _apply(self, index: int, term: int, stamp: int, payload: bytes) -> Applied:
         self.applied = index
         stamp = self.clock = max(self.clock, stamp)
+        self._tables.timeline.begin(index, term, stamp)
         try:
             applied = self._perform(decode(payload), index, stamp)
         except ProtocolError:
@@ -270,6 +273,9 @@ class Registry:
             return transact(self._tables, command, index, stamp)
         if isinstance(command, AccessCommand):
             return self._change_access(command, index)
+        if isinstance(command, HistoryCommand):
+            self._tables.timeline.record(command)
+            return Applied(index)
         if not isinstance(command, Batch):
             return self._operate(command, index, stamp)
         parts = tuple(self._operate(operation, index, stamp) for operation in command.commands)
@@ -296,8 +302,12 @@ class Registry:
 
     def _commit(self, index: int, stamp: int) -> None:
         tables, topics = self._tables, self._touched.topics
-        for key in tables.keys.commit(index, stamp):
+        keys = tables.keys.commit(index, stamp)
+        for key in keys:
             topics["key", key] = None
+        tables.record_changes(keys)
+        if tables.timeline.index == index:
+            topics["history", ""] = None
         tables.locks.commit(stamp)
         tables.rules.commit()
         done = tables.services.commit(index)

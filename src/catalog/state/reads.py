@@ -20,6 +20,8 @@ from catalog.requests import (
     ExecuteQuery,
     ExplainQuery,
     Get,
+    History,
+    InstancesAt,
     Items,
     Keys,
     Lookup,
@@ -216,6 +218,11 @@ def _roles(tables: Tables, read: Roles) -> Found:
     return tables.access.roles(read.role), tables.access.index, (("access", ""),)
 
 
+def _history(tables: Tables, _read: History | InstancesAt) -> Found:
+    """Return only the index: `catalog.server.history` selects what the caller may read."""
+    return (), tables.timeline.index, (("history", ""),)
+
+
 FINDERS: Final[Mapping[type[Read[Any]], Callable[[Tables, Any], Found]]] = {
     Lookup: _lookup,
     Services: _services,
@@ -236,4 +243,6 @@ FINDERS: Final[Mapping[type[Read[Any]], Callable[[Tables, Any], Found]]] = {
     Tokens: _tokens,
     Policies: _policies,
     Roles: _roles,
+    History: _history,
+    InstancesAt: _history,
 }

@@ -123,6 +123,7 @@ class RestorableRegistry(WatchedRegistry):
         for index in marks:
             answers += super().apply(entries.slice(start, index)) if start < index else ()
             chunk = entries.slice(index, index + 1)
+            self._tables.timeline.begin(index, chunk.terms[0], chunk.stamps[0])
             answers.append(self._take(index, chunk.stamps[0], chunk.payloads[0]))
             start = index + 1
         if start <= entries.last:
@@ -169,6 +170,8 @@ class RestorableRegistry(WatchedRegistry):
         except ProtocolError:
             return _refused(index, "it is damaged, or no snapshot of this version of the catalog")
         image = rebased(image, self._tables.keys.image(), clock=self.clock, index=index)
+        self._tables.timeline.state_replaced()  # the history is this cluster's, and continues
+        image = replaced(image, timeline=self._tables.timeline.image())
         # The parts and the old state are freed before the new state is built, to save memory. That
         # cannot fail, because everything was decoded, and no reader runs in between.
         del gathered, chunk

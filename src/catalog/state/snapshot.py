@@ -15,6 +15,7 @@ from attrs import frozen
 from catalog.errors import ProtocolError
 from catalog.values.access import Policy, Role, Token
 from catalog.values.autopilot import RulesInForce
+from catalog.values.history import HistoryEvent, RecordAgent, RecordLeader
 from catalog.values.model import (
     CheckState,
     Coordinate,
@@ -152,6 +153,20 @@ class AccessImage:
 
 
 @frozen
+class TimelineImage:
+    """The content of `Timeline`."""
+
+    events: tuple[HistoryEvent, ...] = ()
+    acquired: tuple[HistoryEvent, ...] = ()
+    agents: tuple[RecordAgent, ...] = ()
+    leader: RecordLeader | None = None
+    leader_term: int = 0
+    offset_ms: int = 0
+    """The time of day minus the stamp, in the leader's term."""
+    complete_ms: int = 0
+
+
+@frozen
 class Image:
     """The content of a whole registry."""
 
@@ -169,6 +184,7 @@ class Image:
     """The autopilot's configuration, if an operator has changed it."""
     access: AccessImage | None = None
     """`None` in snapshots of versions without access control."""
+    timeline: TimelineImage | None = None
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the snapshot: the header, then parts with their lengths, the last one empty.

@@ -7,6 +7,7 @@ of a node ends its sessions and deletes its coordinate.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import assert_never
 
 from attrs import Factory, define
@@ -26,6 +27,7 @@ from catalog.state.refusals import (
 from catalog.state.services import ServiceTable
 from catalog.state.sessions import SessionTable
 from catalog.state.snapshot import Image
+from catalog.state.timeline import Timeline
 from catalog.values.commands import (
     Acquire,
     CreateSession,
@@ -46,13 +48,13 @@ from catalog.values.commands import (
     SetQuery,
     SetRules,
 )
-from catalog.values.model import Session, Status
+from catalog.values.model import KeyValue, Session, Status
 from catalog.values.results import Reason
 
 
 @define
 class Tables:
-    """The whole state of the catalog, except for its history."""
+    """The whole state of the catalog, except for the changes that subscribers need."""
 
     services: ServiceTable = Factory(ServiceTable)
     keys: KeyTable = Factory(KeyTable)
@@ -63,6 +65,7 @@ class Tables:
     rules: RulesTable = Factory(RulesTable)
     access: AccessTable = Factory(AccessTable)
     """Changed by log entries of their own, not by `operate`."""
+    timeline: Timeline = Factory(Timeline)
 
     def operate(self, operation: Operation, index: int, stamp: int) -> Reason | None:
         """Carry out a command with all its effects; return `None`, or why it was refused."""
@@ -116,6 +119,20 @@ class Tables:
             self._follow_checks(index, stamp)
         return refused
 
+    def record_changes(self, keys_before: Mapping[str, KeyValue | None]) -> None:
+        """Add the effects of the current entry to the timeline, before `services.commit`."""
+        services, timeline = self.services, self.timeline
+        for name, record in sorted(services.records.nodes_before.items()):
+            timeline.node_changed(name, record.view if record else None, services.bare_node(name))
+        for place, instance in sorted(services.records.before.items()):
+            timeline.instance_changed(instance, services.instance(*place))
+        for key, old in keys_before.items():
+            new = self.keys.get(key)
+            before, after = old.session if old else "", new.session if new else ""
+            if before != after:
+                revoked = self.sessions.get(before) is None
+                timeline.lock_changed(key, self.sessions.get(after), revoked=revoked)
+
     def rollback(self) -> None:
         """Undo the current entry."""
         self.services.rollback()
@@ -139,6 +156,7 @@ class Tables:
             coordinates=self.coordinates.image(),
             rules=self.rules.get(),
             access=self.access.image(),
+            timeline=self.timeline.image(),
         )
 
     @classmethod
@@ -154,6 +172,7 @@ class Tables:
             coordinates=CoordinateTable.from_image(image.coordinates),
             rules=RulesTable.from_image(image.rules),
             access=AccessTable.from_image(image.access),
+            timeline=Timeline(image.timeline),
         )
 
     def _create_session(self, session: Session, index: int) -> Reason | None:

@@ -35,6 +35,7 @@ from catalog.errors import ProtocolError
 from catalog.values import model
 from catalog.values.access import AccessCommand
 from catalog.values.commands import BATCH_COMMANDS_MAX, Command, Operation, Step
+from catalog.values.history import HistoryCommand
 from catalog.values.limits import EMPTY
 from catalog.values.model import Check, Instance, Update, View
 from catalog.values.results import Value
@@ -55,7 +56,7 @@ NULL: Final = cbor2.dumps(None)
 CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 """Size of the encodings in one cache; the decoded values take about five times as much."""
 
-LogCommand: TypeAlias = Command | AccessCommand
+LogCommand: TypeAlias = Command | AccessCommand | HistoryCommand
 """Everything that a log entry can contain."""
 UNIONS: Final = (Check, Operation, Step, Command, AccessCommand, LogCommand, Update, Value)
 SHORT_TAGS: Final = {model.KeyValue: "key", model.NodeView: "node", model.NodeCheck: "check"}

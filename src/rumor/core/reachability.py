@@ -15,11 +15,14 @@ from rumor.core.state import State, is_live
 
 INDIRECT_MIN = 3
 """So many indirect answers in a row count; one or two may be due to lost datagrams."""
+RECENT_PROBES = 16
+"""The number of probes of each member that `lost_probes` covers."""
 
 
 def on_indirect_answer(state: State, name: Name) -> None:
     """Count a probe that was answered through a helper or over a stream."""
     if is_live(state, name):
+        _note_probe(state, name, lost=True)
         state.indirect_answers[name] = state.indirect_answers.get(name, 0) + 1
         if state.indirect_answers[name] == INDIRECT_MIN:
             state.effects.append(Unreachable(state.members.view[name]))
@@ -27,6 +30,8 @@ def on_indirect_answer(state: State, name: Name) -> None:
 
 def on_direct_answer(state: State, name: Name) -> None:
     """Note that a member answered a probe directly."""
+    if name in state.recent_probes:
+        _note_probe(state, name, lost=False)
     if state.indirect_answers and state.indirect_answers.pop(name, 0) >= INDIRECT_MIN:
         state.effects.append(Reachable(state.members.view[name]))
 
@@ -34,3 +39,14 @@ def on_direct_answer(state: State, name: Name) -> None:
 def unreachable(state: State) -> int:
     """Return the number of members that do not answer directly."""
     return sum(count >= INDIRECT_MIN for count in state.indirect_answers.values())
+
+
+def lost_probes(state: State) -> dict[Name, tuple[int, int]]:
+    """Return the numbers of lost and of all recent direct probes, for members with a lost one."""
+    return {name: (sum(lost), len(lost)) for name, lost in state.recent_probes.items()}
+
+
+def _note_probe(state: State, name: Name, *, lost: bool) -> None:
+    recent = (*state.recent_probes.pop(name, ()), lost)[-RECENT_PROBES:]
+    if any(recent):
+        state.recent_probes[name] = recent

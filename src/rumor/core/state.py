@@ -204,6 +204,8 @@ class State:
     pending_leave: PendingLeave | None = None
     corrected: dict[Name, float] = field(factory=dict)
     """The time from which outdated information about a member is corrected again."""
+    recent_probes: dict[Name, tuple[bool, ...]] = field(factory=dict)
+    """For members that answered indirectly of late: whether each recent probe was answered so."""
     indirect_answers: dict[Name, int] = field(factory=dict)
     """For each member, how many probes in a row it answered only indirectly."""
     conflicts: dict[Name, float] = field(factory=dict)

@@ -230,6 +230,10 @@ class Swim:
         """Return the round trip time to a member in seconds; ``None`` before it was measured."""
         return 0.0 if name == self._state.me else self._state.vivaldi.measured(name)
 
+    def lost_probes(self) -> dict[Name, tuple[int, int]]:
+        """See `rumor.core.reachability.lost_probes`."""
+        return reachability.lost_probes(self._state)
+
     def statistics(self) -> Statistics:
         """Return numbers of members and of work done."""
         state, counts = self._state, self._state.counts

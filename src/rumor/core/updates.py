@@ -106,6 +106,7 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
         state.corrected.pop(name, None)
     elif name != state.me:
         state.indirect_answers.pop(name, None)
+        state.recent_probes.pop(name, None)
         state.schedule.set((Due.REAP, name), state.now + state.config.tombstone_time)
         conflicts.on_owner_gone(state, name)
         if not state.members.others and not state.has_left:

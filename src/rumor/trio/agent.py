@@ -321,6 +321,10 @@ class Agent:
             raise ConfigError("this agent has no keyring, so the cluster has no keys; none changed")
         return self._keys
 
+    def lost_probes(self) -> dict[Name, tuple[int, int]]:
+        """Return (lost, sent) of the recent direct probes, for living members with a lost one."""
+        return self._swim.lost_probes()
+
     def statistics(self) -> AgentStatistics:
         """Return numbers of members, work and traffic."""
         return self._datagrams.traffic.statistics(self._swim.statistics())

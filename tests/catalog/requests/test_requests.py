@@ -46,9 +46,11 @@ from catalog.requests import (
     Health,
     HealthReport,
     Heartbeat,
+    History,
     Info,
     InspectAgent,
     InspectCluster,
+    InstancesAt,
     Items,
     Join,
     JoinOthers,
@@ -62,6 +64,8 @@ from catalog.requests import (
     LocalChecks,
     LocalService,
     LocalServices,
+    LockHolder,
+    LockHolders,
     Lookup,
     Maintain,
     Member,
@@ -71,6 +75,8 @@ from catalog.requests import (
     News,
     Nodes,
     OpenSnapshot,
+    Overview,
+    OverviewReport,
     Peer,
     Peers,
     PeersReport,
@@ -85,6 +91,7 @@ from catalog.requests import (
     RenewSession,
     Reply,
     Report,
+    ReportAgent,
     ResolveToken,
     RestoreChunk,
     Roles,
@@ -106,6 +113,7 @@ from catalog.values.access import Identity, Policy, ResolvedToken, SetToken, Tok
 from catalog.values.access import Role as AccessRole
 from catalog.values.autopilot import Rules, RulesInForce
 from catalog.values.commands import PutKey
+from catalog.values.history import HistoryEvent, HistoryKind, PastInstance, Problem
 from catalog.values.model import (
     CheckState,
     Coordinate,
@@ -225,6 +233,11 @@ EXAMPLES = [
     (ResolveToken(valid_in="dc2", acl_token="secret"), ResolvedToken(TOKEN, (POLICY,), (ROLE,))),
     (Authorize((Question("key", Access.LIST, "a"),)), (Verdict(False, "denied"),)),
     (SetAgentToken(AgentToken.DNS, "secret"), None),
+    (History(kind=HistoryKind.NODE), Reply((HistoryEvent(1, 1, 5, HistoryKind.NODE, "x"),), 1)),
+    (InstancesAt(5), Reply((PastInstance("web", "w", "n", "h", 80, Status.PASSING),), 1)),
+    (Overview("v"), OverviewReport("w", "dc1", 5, None, 1, (), (), (), (), None, operator=True)),
+    (LockHolders(), (LockHolder("k", Session("s", "n"), 5, None),)),
+    (ReportAgent("n", 5, (Problem("disk", Status.WARNING, "full"),)), True),
 ]
 
 

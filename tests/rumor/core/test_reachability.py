@@ -30,7 +30,7 @@ from rumor.core.messages import (
     StreamAck,
     StreamPing,
 )
-from rumor.core.reachability import INDIRECT_MIN
+from rumor.core.reachability import INDIRECT_MIN, RECENT_PROBES
 from rumor.testing.bench import SOMEWHERE, Bench, address_of, notifications, only
 from tests.simulation.gossip.host import Host
 from tests.simulation.gossip.world import World
@@ -142,3 +142,15 @@ def test_a_quarter_of_an_hour_without_one_link_is_reported_once_by_each_end() ->
     world.run(60)
     assert told["m0", Reachable, "m2"] == told["m2", Reachable, "m0"] == 1
     assert not any(kind in (Suspected, Failed) for _, kind, _ in told)
+
+
+def test_lost_probes_are_counted_until_they_are_old() -> None:
+    """Also where direct answers come in between."""
+    bench = two()
+    for way in ("stream", "straight", "stream"):
+        probe(bench, way=way)
+    assert bench.swim.lost_probes() == {"a": (2, 3)}
+
+    for _ in range(RECENT_PROBES):
+        probe(bench, way="straight")
+    assert bench.swim.lost_probes() == {}

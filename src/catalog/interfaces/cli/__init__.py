@@ -23,6 +23,8 @@ MODULES = {
     "acl": "access",
     "agent": "serve",
     "demo": "demo",
+    "history": "monitoring",
+    "top": "monitoring",
     "kv": "keys",
     "lock": "lock",
     "maint": "registering",

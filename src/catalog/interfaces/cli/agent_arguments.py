@@ -149,6 +149,11 @@ def _add_interface_flags(agent: argparse.ArgumentParser) -> None:
         help="serve Consul's HTTP API here: usually 127.0.0.1:8500, or unix://PATH (extra: http)",
     )
     agent.add_argument(
+        "--ui",
+        action="store_true",
+        help="serve the web page at /ui/ of --http (default with --dev)",
+    )
+    agent.add_argument(
         "--dns",
         type=address,
         metavar="HOST:PORT",

@@ -12,6 +12,7 @@ from catalog.interfaces.cli import (
     access_arguments,
     agent_arguments,
     key_arguments,
+    monitoring_arguments,
     operating_arguments,
     service_arguments,
 )
@@ -77,6 +78,7 @@ def build_parser(command: str = "") -> argparse.ArgumentParser:
     agent_arguments.add_commands(commands)
     service_arguments.add_commands(commands)
     key_arguments.add_commands(commands)
+    monitoring_arguments.add_commands(commands)
     operating_arguments.add_commands(commands)
     access_arguments.add_commands(commands)
     _add_demo(commands)
@@ -181,6 +183,9 @@ Ends with status 1 where a check fails; leaves no process and no file.
         choices=(1, 2, 3),
         default=1,
         help="how many; with several, what fails is the way between them (default: %(default)s)",
+    )
+    demo.add_argument(
+        "--stay", action="store_true", help="keep the cluster and its web page running until Ctrl-C"
     )
     demo.add_argument(
         "--keep", type=Path, metavar="DIR", help="keep data directories and logs in DIR, a new one"

@@ -82,6 +82,8 @@ class Settings:
     """`host:port` or `unix://PATH` for Consul's HTTP API, usually `127.0.0.1:8500`."""
     https: str | None = field(default=None, kw_only=True)
     """`host:port` for the HTTP API with TLS; `[http_settings]` names the certificates."""
+    ui: bool = field(default=False, kw_only=True)
+    """Serve the web page at `/ui/` of the HTTP API."""
     dns: str | None = None
     """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
     dns_settings: DnsSettings = field(factory=DnsSettings)
@@ -93,6 +95,8 @@ class Settings:
             raise ConfigError(f"log_level must be one of {', '.join(LOG_LEVELS)}, not {value!r}")
 
     def __attrs_post_init__(self) -> None:
+        if self.ui and not (self.http or self.https):
+            raise ConfigError('ui needs an address for HTTP, such as http = "127.0.0.1:8500"')
         if bool(self.https) != bool(self.http_settings.tls_cert):
             raise ConfigError(
                 "https belongs together with tls_cert and tls_key in [http_settings]: set all "

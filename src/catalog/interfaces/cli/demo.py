@@ -18,5 +18,6 @@ def run(options: argparse.Namespace) -> int:
             datacenters=options.datacenters,
             json=options.json,
             keep=options.keep,
+            stay=options.stay,
         )
     )

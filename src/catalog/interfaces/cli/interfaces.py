@@ -6,6 +6,7 @@ import logging
 from collections.abc import Iterator
 from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 
 import trio
 from attrs import field, frozen
@@ -16,8 +17,9 @@ from catalog.errors import StartError
 from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
+from quorumkit.addresses import format_address
 
-__all__ = ["Interfaces"]
+__all__ = ["Interfaces", "has_http"]
 
 log = logging.getLogger("catalog")
 
@@ -31,6 +33,7 @@ class Interfaces:
     dns_settings: DnsSettings = field(factory=DnsSettings)
     http_settings: HttpSettings = field(factory=HttpSettings)
     https: str | None = None
+    ui: bool = False
 
     def check(self) -> None:
         """Import what is wanted, which takes a moment, before anything runs.
@@ -74,17 +77,22 @@ class Interfaces:
         binds = [one for one in (self.http, self.https and f"https://{self.https}") if one]
         try:
             if binds:
-                await _start_http(agent, binds, self.http_settings, config, nursery)
+                await _start_http(agent, binds, self, config, nursery)
             if self.dns:
                 await _start_dns(agent, self.dns, self.dns_settings, config.datacenter, nursery)
         except StartError as error:
             raise Failure(f"agent: {sentence(error)}", NO_START) from None
 
 
+def has_http() -> bool:
+    """Return whether the extra for the HTTP interface is installed."""
+    return all(map(find_spec, ("starlette", "hypercorn")))
+
+
 async def _start_http(
     agent: catalog.Agent,
     binds: list[str],
-    settings: HttpSettings,
+    interfaces: Interfaces,
     config: catalog.AgentConfig,
     nursery: trio.Nursery,
 ) -> None:
@@ -92,8 +100,19 @@ async def _start_http(
     from catalog.interfaces.http.endpoint import Site  # noqa: PLC0415 - as above
     from catalog.interfaces.http.server import serve_http  # noqa: PLC0415 - as above
 
-    app = build_app(Site(agent, agent.name, config.datacenter, config.acl.default_policy))
-    await nursery.start(partial(serve_http, settings=settings), app, *binds)
+    site = Site(
+        agent,
+        agent.name,
+        config.datacenter,
+        config.acl.default_policy,
+        ui=interfaces.ui,
+        dns_domain=interfaces.dns_settings.domain,
+    )
+    serve = partial(serve_http, settings=interfaces.http_settings)
+    address = await nursery.start(serve, build_app(site), *binds)
+    if site.ui and address[1]:
+        scheme = "http" if interfaces.http else "https"
+        log.info("the web page is at %s://%s/ui/", scheme, format_address(address))
 
 
 async def _start_dns(

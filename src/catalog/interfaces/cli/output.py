@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from importlib.util import find_spec
 from typing import Any
 
-__all__ = ["STYLES", "print_json", "print_table", "say", "table", "yes_or_no"]
+__all__ = ["STYLES", "print_json", "print_table", "say", "say_coloured", "table", "yes_or_no"]
 
 GAP = "  "
 STYLES: Mapping[str, str] = {
@@ -57,7 +57,12 @@ def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Print a table."""
-    first, *rest = table([name.upper() for name in header], rows)
+    say_coloured(table([name.upper() for name in header], rows))
+
+
+def say_coloured(lines: Iterable[str]) -> None:
+    """Print lines; on a terminal the first one is bold, and words for a status have a colour."""
+    first, *rest = lines
     if not sys.stdout.isatty() or find_spec("rich") is None:
         for line in [first, *rest]:
             say(line)

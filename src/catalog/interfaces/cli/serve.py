@@ -24,17 +24,20 @@ from catalog.interfaces.cli.exit_status import (
     Failure,
     sentence,
 )
-from catalog.interfaces.cli.interfaces import Interfaces
+from catalog.interfaces.cli.interfaces import Interfaces, has_http
 from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming, tune_collector
+from catalog.interfaces.cli.parser import DEFAULT_AGENT
 from catalog.interfaces.cli.reload import Configured
 from catalog.interfaces.dns.settings import DnsSettings
 from quorum.errors import QuorumError
+from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
 from rumor.errors import RumorError
 
 __all__ = ["configure", "run"]
 
+DEV_HTTP = "127.0.0.1:8500"
 LEAVE_SECONDS = 10.0
 """Time limit for leaving the cluster; a second signal cuts it short."""
 
@@ -47,9 +50,16 @@ def run(options: argparse.Namespace) -> int:
     start_logging(settings.log_level, as_json=settings.log_json)
     log.info("%s starts %s", version_line(), _summary(settings.config))
     interfaces = Interfaces(
-        settings.http, settings.dns, settings.dns_settings, settings.http_settings, settings.https
+        settings.http,
+        settings.dns,
+        settings.dns_settings,
+        settings.http_settings,
+        settings.https,
+        settings.ui,
     )
     interfaces.check()
+    if options.dev and not settings.ui:
+        log.info("for the web page, add --http HOST:PORT (extra: http)")
     tune_collector()
     run = Run(settings, options.config, interfaces)
     try:
@@ -161,14 +171,29 @@ def configure(options: argparse.Namespace) -> Settings:
     if options.config is not None:
         return _from_file(options)
     config = _from_flags(options)
+    http = options.http or _dev_http(options)
+    if options.ui and not http:
+        raise Failure(f"agent: --ui needs --http, for example {DEV_HTTP}", USAGE)
     return Settings(
         config,
         log_level=options.log_level,
         log_json=options.log_json,
-        http=options.http,
+        http=http,
+        ui=bool(http) and (options.ui or options.dev),
         dns=options.dns,
         dns_settings=DnsSettings(recursors=options.dns_recursor),
     )
+
+
+def _dev_http(options: argparse.Namespace) -> str | None:
+    """Return Consul's usual HTTP address for a plain `--dev`, if it can be used."""
+    if not options.dev or options.bind != DEFAULT_AGENT or not has_http():
+        return None
+    try:
+        socket.create_server(parse_address(DEV_HTTP)).close()
+    except OSError:
+        return None
+    return DEV_HTTP
 
 
 def _from_file(options: argparse.Namespace) -> Settings:

@@ -10,6 +10,7 @@ from attrs import define, field
 
 import catalog
 from catalog.interfaces.cli.exit_status import NO_START
+from catalog.interfaces.cli.interfaces import has_http
 from catalog.interfaces.demo.processes import Child, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, ServerState
 from catalog.interfaces.demo.site import HOST, Site, free_port
@@ -34,6 +35,8 @@ class AgentProcess:
     address: str
     arguments: tuple[str, ...]
     child: Child | None = None
+    http: str = ""
+    """The address of its web page, if it has one."""
 
     @property
     def alive(self) -> bool:
@@ -137,6 +140,12 @@ class Cluster:
                 return leader
             await self._noted.wait()
 
+    def announce_page(self) -> None:
+        """Show the address of a follower's web page, which outlives the leader."""
+        http = next(one.http for one in self.servers.values() if one is not self.leader())
+        self.scene.page = f"http://{http}/ui/" if http else "pip install 'quorumkit[http]'"
+        self.scene.tell(f"web page: {self.scene.page}")
+
     async def wait_edge(self) -> None:
         """Wait until the client agent answers, and knows all servers."""
         while True:
@@ -189,6 +198,8 @@ class Cluster:
             if server:
                 arguments += ["--server", "--bootstrap-expect", str(self.size)]
                 arguments += ["--data-dir", str(self.supervisor.directory / name)]
-                self.servers[name] = AgentProcess(name, address, tuple(arguments))
+                http = f"{host}:{free_port(host)}" if has_http() else ""
+                arguments += ["--http", http, "--ui"] if http else []
+                self.servers[name] = AgentProcess(name, address, tuple(arguments), http=http)
             else:
                 self.edge = AgentProcess(name, address, tuple(arguments))

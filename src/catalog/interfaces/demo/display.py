@@ -55,6 +55,8 @@ class Lines:
             self.stated = moment.at
             self._say(moment.at, moment.text)
         self.shown = len(scene.timeline)
+        if scene.staying:
+            return
         if scene.elapsed > self.stated + STATE_SECONDS and scene.acknowledged:
             self.stated = scene.elapsed
             self._say(self.stated, state_of(scene))

@@ -11,6 +11,7 @@ import json
 import signal
 import sys
 from collections.abc import AsyncIterator
+from math import inf
 from pathlib import Path
 
 import trio
@@ -44,6 +45,7 @@ class Options:
     datacenters: int = 1
     json: bool = False
     keep: Path | None = None
+    stay: bool = False
 
 
 def run(options: Options) -> int:
@@ -73,7 +75,7 @@ async def _main(options: Options) -> int:
                 async def interrupt(signals: AsyncIterator[int]) -> None:
                     nonlocal interruption
                     async for number in signals:
-                        interruption = signal.Signals(number)
+                        interruption = None if scene.staying else signal.Signals(number)
                         nursery.cancel_scope.cancel()
 
                 nursery.start_soon(interrupt, signals)
@@ -99,6 +101,12 @@ async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
             else:
                 cluster = Cluster(supervisor, scene, options.servers)
                 await Story(scene, cluster, nursery, options.seconds).play()
+            if options.stay and not scene.summary.failed:
+                scope.deadline, scene.staying = inf, True
+                scene.tell(
+                    f"the cluster keeps running until Ctrl-C; web page: {scene.page}", "good"
+                )
+                await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
         scene.fail(f"the demo did not come to its end within {limit:.0f} s")

@@ -97,6 +97,10 @@ class Scene:
     """The displayed state. The scenario changes it, and displays only read it."""
 
     began: float = field(factory=trio.current_time)
+    page: str = ""
+    """The address of the web page, or how to install it."""
+    staying: bool = False
+    """True once the story has ended well, and the cluster keeps running."""
     phases: tuple[str, ...] = ()
     phase: int = 0
     """Index into `phases`."""

@@ -84,6 +84,7 @@ class Story:
             scene.summary.leader_before = self.old_leader.name
             term = scene.servers[self.old_leader.name].term
             scene.tell(f"{self.old_leader.name} leads, in term {term}", "good")
+            cluster.announce_page()
             await cluster.wait_edge()
             return
         what = "leader" if scene.summary.leader_before is None else "answer from the client agent"

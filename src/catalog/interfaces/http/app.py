@@ -8,7 +8,7 @@ from starlette.applications import Starlette
 from starlette.convertors import PathConvertor, register_url_convertor
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
 
 from catalog.interfaces.http import (
@@ -26,6 +26,7 @@ from catalog.interfaces.http import (
     keyring,
     kv,
     monitor,
+    monitoring,
     operator,
     query,
     session,
@@ -36,6 +37,7 @@ from catalog.interfaces.http import (
 from catalog.interfaces.http.endpoint import Endpoint, Handler, Site
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import error_response
+from catalog.interfaces.http.ui import page_routes
 
 __all__ = ["build_app"]
 
@@ -168,6 +170,12 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "connect/intentions/match": {"GET": intentions.match},
     "connect/intentions/check": {"GET": intentions.check},
     "internal/acl/authorize": {"POST": acl_tokens.authorize},
+    # Additions to Consul's API.
+    "overview": {"GET": monitoring.overview},
+    "history": {"GET": monitoring.history},
+    "history/instances": {"GET": monitoring.instances_at},
+    "instances": {"GET": monitoring.instances},
+    "locks": {"GET": monitoring.locks},
     # Features that do not exist here.
     "agent/connect/{rest:path}": dict.fromkeys(("GET", "POST"), disabled.connect),
     "connect/{rest:path}": dict.fromkeys(("GET", "PUT", "POST", "DELETE"), disabled.connect),
@@ -199,7 +207,8 @@ def build_app(site: Site) -> Starlette:
         )
         for path, handlers in ROUTES.items()
     ]
-    routes.append(Route("/", _greeting))
+    routes.append(Route("/", RedirectResponse("ui/") if site.ui else _greeting))
+    routes += page_routes(enabled=site.ui)
     app = Starlette(routes=routes, exception_handlers={HTTPException: _http, Exception: _bug})
     app.router.redirect_slashes = False  # a slash at the end of a key belongs to it
     return app

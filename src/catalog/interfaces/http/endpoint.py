@@ -46,6 +46,9 @@ class Site:
     default_policy: str = "allow"
     """See `AccessConfig.default_policy`; every response has it as a header."""
     random: Random = field(factory=Random)
+    ui: bool = False
+    """True if the web page is served."""
+    dns_domain: str = "consul"
 
 
 @frozen

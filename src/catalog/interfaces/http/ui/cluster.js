@@ -1,0 +1,128 @@
+// The cluster view: problems first, then the map, the servers, the latest events and the nodes.
+
+import { useLive } from "./api.js";
+import { NodeMap } from "./map.js";
+import { count, Finding, html, link, Loaded, More, Panel, Sign, Table, Time } from "./parts.js";
+
+const PROBLEMS_SHOWN = 6;
+const ELECTION_SHOWN_MS = 30_000;
+
+export function Problems({ problems }) {
+  const [all, setAll] = preactHooks.useState(false);
+  if (!problems.length) return null;
+  const shown = all ? problems : problems.slice(0, PROBLEMS_SHOWN);
+  return html`<${Panel} title="Needs attention">
+    <ul>
+      ${shown.map((one) => html`<li class="notice ${one.status}"><${Finding} ...${one} /></li>`)}
+    </ul>
+    ${shown.length < problems.length && html`<${More} onClick=${() => setAll(true)} />`}
+  <//>`;
+}
+
+function Figures({ overview: { nodes, services, leader, term } }) {
+  const sum = (status) => services.reduce((total, one) => total + one[status], 0);
+  const share = (part, all) => `${part.toLocaleString()} of ${all.toLocaleString()}`;
+  const figures = {
+    [`Leader in term ${term}`]: leader ?? "none",
+    "Nodes without problems": share(
+      nodes.filter((one) => one.status === "passing").length,
+      nodes.length,
+    ),
+    "Services fully passing": share(services.filter((one) => !one.cause).length, services.length),
+    "Instances passing": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
+  };
+  return html`<dl class="figures">
+    ${Object.entries(figures).map(
+      ([name, value]) =>
+        html`<div>
+          <dt>${name}</dt>
+          <dd>${value}</dd>
+        </div>`,
+    )}
+  </dl>`;
+}
+
+function Servers({ overview: { servers, raft_event, time_ms, operator } }) {
+  const change = time_ms - raft_event?.time_ms < ELECTION_SHOWN_MS && raft_event;
+  const ago = (seconds) =>
+    seconds < 1 ? `${Math.round(seconds * 1000)} ms ago` : `${Math.round(seconds)} s ago`;
+  const cells = ({ name, role, term, lag, contact }) => [
+    name,
+    html`<span class="pill ${role}">${role}</span>`,
+    term ?? "–",
+    lag === null || role === "leader" ? "–" : `${lag} ${lag === 1 ? "entry" : "entries"}`,
+    contact === null || role === "leader" ? "–" : ago(contact),
+  ];
+  return html`<${Panel} title="Servers" aside=${!operator && "The lag needs operator:read"}>
+    <div role="status">
+      ${change && html`<p class="notice"><${Time} ms=${change.time_ms} /> ${change.text}</p>`}
+    </div>
+    <${Table}
+      columns=${["Server", "Role", "Term", "Lag", "Last contact"]}
+      rows=${servers}
+      cells=${cells}
+      empty="No server is visible."
+    />
+  <//>`;
+}
+
+function Nodes({ nodes }) {
+  const cells = (one) => [
+    html`<${Sign} status=${one.status} />
+      <a href=${link("history", { node: one.name })}>${one.name}</a>`,
+    html`<code>${one.address}</code>`,
+    one.role,
+    one.health || "no agent",
+    one.started_ms ? html`<${Time} ms=${one.started_ms} />` : "–",
+    html`<a href=${link("services", { filter: `Node.Node == ${JSON.stringify(one.name)}` })}
+      >Instances</a
+    >`,
+  ];
+  return html`<${Panel} title="Nodes" aside=${count(nodes.length, "node")}>
+    <${Table}
+      columns=${["Node", "Address", "Role", "Agent", "Started", "Services"]}
+      rows=${nodes}
+      cells=${cells}
+      first=${20}
+      empty="No node is visible."
+    />
+  <//>`;
+}
+
+function OtherDatacenter({ dc }) {
+  const live = useLive("overview", { dc }, { every: 10 });
+  const aside =
+    live.data &&
+    html`<a href=${link("cluster", { dc })}
+      >Open (${count(live.data.problems.length, "problem")})</a
+    >`;
+  return html`<${Panel} title="Data centre ${dc}" aside=${aside}>
+    <${Loaded} live=${live}>${(overview) => html`<${NodeMap} overview=${overview} dc=${dc} />`}<//>
+  <//>`;
+}
+
+export function Cluster({ overview, datacenters, parameters }) {
+  const others = datacenters.filter((name) => name !== overview.datacenter);
+  const event = ({ key, ...one }) =>
+    html`<li title=${one.cause}><${Time} ms=${one.time_ms} /><${Finding} ...${one} /></li>`;
+  return html` ${!overview.nodes.length && html`<p class="notice warning">No node is visible. If access control is enabled, enter a token that may read nodes and services.</p>`}
+    <${Problems} problems=${overview.problems} />
+    <${Figures} overview=${overview} />
+    <div class="columns">
+      <div>
+        <${Panel} title="Data centre ${overview.datacenter}" aside="Distance shows round-trip time">
+          <${NodeMap} overview=${overview} dc=${parameters.dc} />
+        <//>
+        ${others.map((dc) => html`<${OtherDatacenter} key=${dc} dc=${dc} />`)}
+      </div>
+      <div>
+        <${Servers} overview=${overview} />
+        <${Panel} title="Latest events" aside=${html`<a href=${link("history")}>All events</a>`}>
+          <ol class="events">
+            ${overview.events.map(event)}
+          </ol>
+        <//>
+      </div>
+    </div>
+    <${Nodes} nodes=${overview.nodes} />`;
+}
