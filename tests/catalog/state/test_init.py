@@ -103,6 +103,7 @@ def test_drain_names_what_changed_once(registry: Registry, write: Write) -> None
         ("checks", "critical"),
         ("checks", "passing"),
         ("key", "k"),
+        ("history", ""),
     } == registry.drain().topics.keys()
     assert not registry.drain()
 

@@ -25,7 +25,6 @@ from catalog.requests import (
     Sessions,
 )
 from catalog.state import Registry
-from catalog.values.access import AccessCommand
 from catalog.values.commands import (
     Acquire,
     Batch,
@@ -411,7 +410,7 @@ def decode_or_none(payload: bytes) -> Command | None:
         command = decode(payload)
     except ProtocolError:
         return None
-    return None if isinstance(command, AccessCommand) else command
+    return command if isinstance(command, Command) else None
 
 
 class RegistryMachine(RuleBasedStateMachine):
