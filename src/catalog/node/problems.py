@@ -25,7 +25,7 @@ log = logging.getLogger("catalog")
 LOOK_SECONDS: Final = 5.0
 REFRESH_SECONDS: Final = 60.0
 """Interval at which the figures of lasting problems are reported again."""
-CRASH_SECONDS_MAX: Final = 1.0
+CRASH_SECONDS_MAX: Final = 2.0
 """How long a server that has to stop tries to report the reason."""
 DISK_LOW_SHARE: Final = 0.05
 DISK_LOW_BYTES: Final = 10**9

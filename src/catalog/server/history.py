@@ -55,7 +55,7 @@ def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
         case HistoryKind.LOCK:
             return may_read("key", event.key) and may_read("session", event.node)
         case HistoryKind.NODE:
-            return may_read("node", event.node)
+            return may_read("node", event.node) and may_read("node", event.peer or event.node)
         case HistoryKind.SERVICE:
             return may_read("node", event.node) and may_read("service", event.service)
 

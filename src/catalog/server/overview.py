@@ -66,7 +66,9 @@ class OverviewServer:
             )
         for name in tables.services.node_names():
             if may_read("node", name) and (view := tables.services.bare_node(name)):
-                own = list(self._node_problems(view))
+                own = [
+                    one for one in self._node_problems(view) if may_read("node", one.peer or name)
+                ]
                 nodes.append(self._node(view, worst(one.status for one in own)))
                 problems += own
             else:

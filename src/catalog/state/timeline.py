@@ -198,10 +198,24 @@ class Timeline:
         for one in new.problems:
             before = known.pop((one.kind, one.peer), None)
             if before is None or before.status is not one.status:
-                self._add(HistoryKind.NODE, one.text, one.cause, node, one.status, node=node)
+                self._add(
+                    HistoryKind.NODE,
+                    one.text,
+                    one.cause,
+                    node,
+                    one.status,
+                    node=node,
+                    peer=one.peer,
+                )
         for one in known.values():
             self._add(
-                HistoryKind.NODE, f"resolved: {one.text}", "", node, Status.PASSING, node=node
+                HistoryKind.NODE,
+                f"resolved: {one.text}",
+                "",
+                node,
+                Status.PASSING,
+                node=node,
+                peer=one.peer,
             )
 
     def _add(

@@ -68,6 +68,8 @@ class HistoryEvent:
     check: str = ""
     """The ID of the check whose status changed."""
     key: str = ""
+    peer: str = ""
+    """The other end of a link."""
     before: PastInstance | None = None
     """The instance before the change, if it existed."""
 

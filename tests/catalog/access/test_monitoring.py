@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from catalog.requests import History, InstancesAt, LockHolders, Overview, Write
+from catalog.requests import History, InstancesAt, LockHolders, Overview, ReportAgent, Write
 from catalog.values import commands as c
-from catalog.values.model import Node, Service, Session, TtlCheck
+from catalog.values.history import Problem
+from catalog.values.model import Node, Service, Session, Status, TtlCheck
 
 
 async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):
@@ -16,6 +17,8 @@ async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):
         for name in ("open", "secret"):
             await root.ask(Write(c.RegisterService(node, Service(name, checks=[TtlCheck(9)]))))
             await root.ask(Write(c.Acquire(f"{name}/{node}", b"", node)))
+    link = Problem("link", Status.WARNING, "the link to secret", peer="secret")
+    await root.ask(ReportAgent("open", 1, (link,)))
     resources = "node", "service", "session", "key_prefix"
     rules = {resource: {"open": {"policy": "read"}} for resource in resources}
     user = agent.with_token(await make_token(agent, rules))

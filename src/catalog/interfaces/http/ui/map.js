@@ -106,7 +106,7 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
   const { places, scale } = layout(agents, width);
   const roles = new Map(servers.map((one) => [one.name, one.role]));
   function line(kind, ...ends) {
-    const [a, b] = ends.map((name) => places.get(name));
+    const [a, b] = ends.sort().map((name) => places.get(name)); // both directions coincide
     return a && b && html`<path class=${kind} d="M${a.x} ${a.y}L${b.x} ${b.y}" />`;
   }
   function node(one) {
