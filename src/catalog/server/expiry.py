@@ -82,8 +82,9 @@ class Expiry:
         ]
         for command in batches(map(DestroySession, expired)):
             await self._replica.server.propose(encode(command))
-        if expired:
+        if lost:
             await self._replica.server.propose_many([encode(one) for one in lost[:RECORDED_MAX]])
+        if expired:
             log.info("%d sessions expired", len(expired))
         return max(0.0, self._clock.deadline - trio.current_time())
 

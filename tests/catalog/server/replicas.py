@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import trio
 
 from catalog.requests import handlers_of
@@ -18,14 +16,10 @@ __all__ = ["LocalReplica"]
 class RaftServer:
     """A leader whose replica has everything."""
 
+    leader = "s"
+
     async def read_barrier(self) -> None:
         await trio.lowlevel.checkpoint()
-
-    def statistics(self) -> Any:
-        class Statistics:
-            leader = "s"
-
-        return Statistics
 
 
 class LocalReplica:
