@@ -83,11 +83,10 @@ function Node({ node: { name, status, health }, place: { x, y }, role, labelled,
   const description = `${name}, ${state}, ${status}`;
   return html`<a
     href=${link("history", { node: name, dc })}
-    aria-label=${description}
     tabindex=${labelled ? 0 : -1}
   >
+    <title>${description}</title>
     <g transform="translate(${x} ${y})">
-      <title>${description}</title>
       ${status !== "passing" && html`<circle class="ring ${status}" r=${radius + 5} />`}
       <circle class=${state} r=${radius} />
       <text class="mark" y="5">${{ leader: "★", failed: "✕" }[state]}</text>
