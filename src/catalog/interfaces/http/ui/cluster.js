@@ -113,7 +113,6 @@ export function Cluster({ overview, datacenters, parameters }) {
         <${Panel} title="Data centre ${overview.datacenter}" aside="Distance shows round-trip time">
           <${NodeMap} overview=${overview} dc=${parameters.dc} />
         <//>
-        ${others.map((dc) => html`<${OtherDatacenter} key=${dc} dc=${dc} />`)}
       </div>
       <div>
         <${Servers} overview=${overview} />
@@ -123,6 +122,7 @@ export function Cluster({ overview, datacenters, parameters }) {
           </ol>
         <//>
       </div>
+      ${others.map((dc) => html`<${OtherDatacenter} key=${dc} dc=${dc} />`)}
     </div>
     <${Nodes} nodes=${overview.nodes} />`;
 }

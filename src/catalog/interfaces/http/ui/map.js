@@ -105,8 +105,11 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
   const { places, scale } = layout(agents, width);
   const roles = new Map(servers.map((one) => [one.name, one.role]));
   function line(kind, ...ends) {
-    const [a, b] = ends.sort().map((name) => places.get(name)); // both directions coincide
-    return a && b && html`<path class=${kind} d="M${a.x} ${a.y}L${b.x} ${b.y}" />`;
+    const [a, b] = ends.map((name) => places.get(name)).sort((p, q) => p.x - q.x);
+    if (!a || !b) return null;
+    // An arc, because a straight line would pass through the nodes between its ends.
+    const radius = 1.2 * Math.hypot(a.x - b.x, a.y - b.y);
+    return html`<path class=${kind} d="M${a.x} ${a.y}A${radius} ${radius} 0 0 1 ${b.x} ${b.y}" />`;
   }
   function node(one) {
     const labelled = agents.length <= LABELS_MAX || roles.has(one.name) || one.status !== "passing";
