@@ -132,6 +132,8 @@ async def shake_hands(stream: trio.SSLStream[Any], failure: type[Exception]) -> 
         if isinstance(cause, ssl.SSLCertVerificationError):
             what = f"its certificate is not accepted: {cause.verify_message}"
         elif isinstance(cause, ssl.SSLEOFError) or not isinstance(cause, ssl.SSLError):
+            if stream.server_side:  # the caller gave up, and knows why
+                raise
             # Usually the other end is stopping. If it has no TLS, its own log says so.
             raise failure("it closed the connection; if it is running, see its log") from error
         else:

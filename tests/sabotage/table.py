@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.sabotage import (
+    access,
     batteries,
     elections,
     membership,
@@ -14,7 +15,17 @@ from tests.sabotage import (
 )
 from tests.sabotage.rows import Row
 
-CHAPTERS = (elections, replication, membership, reads, sessions, storage, operation, batteries)
+CHAPTERS = (
+    elections,
+    replication,
+    membership,
+    reads,
+    sessions,
+    storage,
+    operation,
+    batteries,
+    access,
+)
 
 ROWS: dict[str, Row] = {
     row.name: row for chapter in CHAPTERS for row in vars(chapter).values() if isinstance(row, Row)

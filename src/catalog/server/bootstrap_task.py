@@ -55,13 +55,15 @@ class Bootstrap:
         self._gossip = gossip
         self._agents = agents
         self._connections = connections
+        self._refusal = ""
+        """Why the last request to join failed."""
         self._logged: deque[str] = deque(maxlen=LOGGED_MAX)
 
     async def run(self, waiting: Callable[[str], None]) -> Founding:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
         while (waits := await self._advance()) is not None:
             self._log(waits.text, logging.ERROR if waits.problem else logging.INFO)
-            waiting(waits.text)
+            waiting((waits.servers and self._refusal) or waits.text)
             if await self._join(waits.servers, waiting):
                 continue
             with trio.move_on_after(JOIN_SECONDS if waits.servers else inf):
@@ -100,7 +102,7 @@ class Bootstrap:
                     known.address, request, patience=JOIN_SECONDS_MAX
                 )
             except (CatalogError, ValueError) as error:
-                text = f"{name} does not admit {self._config.name} yet: {error}"
+                text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
                 self._log(text, logging.INFO)
                 waiting(text)
             else:

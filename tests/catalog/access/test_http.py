@@ -319,3 +319,9 @@ async def test_a_service_and_its_check_need_no_permission_for_the_node(root, age
     secret = await make_token(agent, {"service": {"web": {"policy": "write"}}})
     parts = {"Service": {"Service": "web"}, "Check": {"CheckID": "up", "ServiceID": "web"}}
     await put(root, f"catalog/register?token={secret}", **node, **parts)
+
+
+async def test_a_reader_of_tokens_is_denied_an_update(web, agent, make_token):
+    """Not with an error about the hidden secret (seed 7 of the model test)."""
+    secret = await make_token(agent, {"acl": "read"})
+    assert 403 == (await web.put(f"acl/token/{ANONYMOUS}?token={secret}")).status_code

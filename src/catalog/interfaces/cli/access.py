@@ -121,6 +121,7 @@ async def _update(client: catalog.Catalog, options: argparse.Namespace) -> None:
     old = (await client.ask(ResolveToken(accessor))).token
     new = attrs.evolve(
         old,
+        secret=str(uuid4()) if old.secret == HIDDEN else old.secret,  # the servers then deny it
         description=options.description or old.description,
         policies=options.policy,
         roles=options.role,

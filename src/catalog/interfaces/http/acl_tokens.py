@@ -37,6 +37,7 @@ from catalog.requests import (
 )
 from catalog.values.access import (
     EVERYWHERE,
+    HIDDEN,
     AccessCommand,
     DeletePolicy,
     DeleteRole,
@@ -158,7 +159,9 @@ async def update_token(call: Call) -> Response:
     accessor, fields = id_of(call), await read_fields(call.request)
     old = (await call.ask(ResolveToken(accessor))).token
     secret = fields.text("SecretID")
-    if secret and secret != old.secret:
+    if old.secret == HIDDEN:  # the caller may only read tokens; the servers will say so
+        old = evolve(old, secret=str(uuid.uuid4()))
+    elif secret and secret != old.secret:
         raise HttpError(400, "Cannot change a token's SecretID")
     return await _set_token(call, _linked(old, fields))
 

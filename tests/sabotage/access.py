@@ -1,0 +1,43 @@
+"""Broken rules of the registry's access control and certificate roles."""
+
+from __future__ import annotations
+
+from catalog.access import visible
+from catalog.access.authorizer import Authorizer
+from catalog.access.permissions import Permissions
+from catalog.rpc import serving
+from catalog.values.model import KeyValue
+from tests.sabotage.rows import Named, broken
+
+MODEL = Named("tests/catalog/access/test_model.py::test_all_requests_agree_with_the_model[deny]")
+REVOKED = (
+    "tests/catalog/access/test_operations.py::test_a_subscription_gets_nothing_after_a_revocation"
+)
+
+
+@broken(MODEL)
+def keys_not_filtered(patch):
+    """A list contains keys that the token may not read."""
+    patch.delitem(visible.RULES, KeyValue)
+
+
+@broken(
+    Named(
+        "tests/catalog/access/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
+    )
+)
+def prefix_decided_like_a_name(patch):
+    """Access to one key is taken for access to all keys that begin with it."""
+    patch.setattr(Permissions, "decide_below", Permissions.decide)
+
+
+@broken(Named(REVOKED))
+def subscription_not_checked(patch):
+    """A subscription gets its results whatever the token permits by then."""
+    patch.setattr(Authorizer, "_permitted_news", lambda _self, found, *_: found)
+
+
+@broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))
+def certificate_role_ignored(patch):
+    """Any certificate of the authority opens the agent's port."""
+    patch.setattr(serving, "check_role", lambda *_: None)
