@@ -268,6 +268,7 @@ class Agent(Catalog):
             state=self._state,
             instance=self.unique_name.instance,
             uptime=self.unique_name.uptime,
+            needs_token=parts.access.config.acl.denies,
         )
         if parts.replica is None:
             return info

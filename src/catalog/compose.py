@@ -248,7 +248,7 @@ def _answer(parts: Parts, *others: object) -> None:
     """Let the agent answer the requests that it can answer by itself."""
     registrations, dispatcher = parts.registrations, parts.dispatcher
     handlers = handlers_of(*others, registrations, parts.pool)
-    dispatcher.handlers = parts.access.of_agent(handlers, registrations.local)
+    dispatcher.handlers = parts.access.protect_agent_handlers(handlers, registrations.local)
     dispatcher.cache = LookupCache(
         dispatcher.ask, parts.nursery, parts.random, authorized=parts.config.acl.enabled
     )
@@ -331,7 +331,9 @@ async def _run_server(
                 *(replica, autopilot, expiry, coordinates, history, overview),
                 *(Snapshots(replica), Subscriptions(replica)),
             )
-            route.handlers = parts.access.of_server(handlers_of(*answering), replica, access)
+            route.handlers = parts.access.protect_server_handlers(
+                handlers_of(*answering), replica, access
+            )
             ready.set()
             async with trio.open_nursery() as nursery:
                 for part in (replica, autopilot, reconciler, expiry, coordinates, history):

@@ -1,7 +1,7 @@
 """Snapshots of the whole registry as files.
 
     catalog-snapshot/1
-    {"cluster": ..., "index": ..., "sha256": ..., "size": ..., "version": ...}
+    {"cluster": ..., "index": ..., "sha256": ..., "size": ..., "time": ..., "version": ...}
     (the image: see `catalog.state.snapshot`)
 
 The first two lines are text, the image is what servers exchange. The HTTP interface compresses the
@@ -16,6 +16,7 @@ import json
 import secrets
 import zlib
 from collections.abc import AsyncIterator
+from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any, Final
 
@@ -51,6 +52,20 @@ class Saved:
     version: str
     """Version of the software that saved it."""
     image: bytes
+    time: str = ""
+    """When it was saved (ISO 8601); empty for files of version 0.1.0."""
+
+    def counts(self) -> dict[str, int]:
+        """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""
+        from catalog.state.snapshot import Image  # noqa: PLC0415 - slow, and rarely needed
+
+        image = Image.from_bytes(self.image)
+        return {
+            "nodes": len(image.services.nodes),
+            "instances": sum(len(node.instances) for node in image.services.nodes),
+            "keys": len(image.keys.entries),
+            "tokens": len(image.access.tokens) if image.access else 0,
+        }
 
 
 async def save(catalog: Catalog) -> AsyncIterator[bytes]:
@@ -67,6 +82,7 @@ async def save(catalog: Catalog) -> AsyncIterator[bytes]:
         "index": mark.index,
         "sha256": mark.sha256.hex(),
         "size": mark.size,
+        "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "version": info.version,
     }
     yield MARK + json.dumps(head, sort_keys=True).encode() + b"\n"
@@ -91,7 +107,13 @@ def unpack(data: bytes) -> Saved:
         data = _decompressed(data)
     head, image = _head(data)
     try:
-        saved = Saved(str(head["cluster"]), int(head["index"]), str(head["version"]), image)
+        saved = Saved(
+            str(head["cluster"]),
+            int(head["index"]),
+            str(head["version"]),
+            image,
+            str(head.get("time", "")),
+        )
         size, digest = int(head["size"]), str(head["sha256"])
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the snapshot's header is not valid: {error!r:.200}") from error

@@ -88,14 +88,16 @@ class AccessControl:
         permissions = await self.authorizer.permissions(request)
         return lambda resource, name: permissions.allows(resource, READ, name)
 
-    def of_agent(self, handlers: Handlers, local: LocalState) -> Handlers:
+    def protect_agent_handlers(self, handlers: Handlers, local: LocalState) -> Handlers:
         """Return the handlers for requests about the agent itself."""
         if not self.config.acl.enabled:
             return handlers
         facts = LocalFacts(self.config.name, local)
         return self.authorizer.protected({**handlers, **handlers_of(self.tokens)}, facts)
 
-    def of_server(self, handlers: Handlers, replica: Replica, access: AccessServer) -> Handlers:
+    def protect_server_handlers(
+        self, handlers: Handlers, replica: Replica, access: AccessServer
+    ) -> Handlers:
         """Return the handlers of a server, with those for tokens and policies."""
         config = self.config
         if not config.acl.enabled:

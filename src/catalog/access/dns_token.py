@@ -28,8 +28,7 @@ class ForDns(Scoped):
         acl = self._access.config.acl
         token = self._access.tokens.dns
         answer: T = await self._here.ask(replaced(request, acl_token=token) if token else request)
-        denies = acl.enabled and acl.default_policy == "deny" and not acl.report_only
-        if not self._warned and ((denies and not token) or getattr(answer, "filtered", False)):
+        if not self._warned and ((acl.denies and not token) or getattr(answer, "filtered", False)):
             self._warned = True
             log.warning(
                 "DNS finds only the nodes and services that its token may read; if names are "

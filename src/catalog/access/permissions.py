@@ -83,7 +83,9 @@ class Permissions:
         """Return the decision about one permission, with the rule that makes it."""
         decide = self.decide_below if need.below else self.decide
         decision = decide(need.resource, need.access, need.name)
-        return decision if decision.allowed or need.instead is None else self.explain(need.instead)
+        if not decision.allowed and need.instead and (other := self.explain(need.instead)).allowed:
+            return other
+        return decision
 
     def allows(self, resource: str, wanted: Access, name: str = "") -> bool:
         """Return whether `decide` allows it; the answer is remembered, for long lists."""

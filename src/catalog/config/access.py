@@ -64,6 +64,11 @@ class AccessConfig:
     audit_log_files_max: int = field(default=10, validator=instance_of(int))
     """The number of older files that are kept."""
 
+    @property
+    def denies(self) -> bool:
+        """True if requests are denied unless a rule allows them."""
+        return self.enabled and self.default_policy == "deny" and not self.report_only
+
     def __attrs_post_init__(self) -> None:
         if self.audit_log_bytes_max < AUDIT_BYTES_MIN or self.audit_log_files_max < 1:
             raise ConfigError(

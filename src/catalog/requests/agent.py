@@ -104,6 +104,8 @@ class AgentInfo:
     """A random text that is new after each start of the agent."""
     uptime: float = 0.0
     """Seconds since the start of the agent."""
+    needs_token: bool = False
+    """True if access control is enforced, and denies by default."""
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=OPEN)

@@ -245,8 +245,8 @@ class Autopilot:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
         standing = Standing.ALIVE if name == self._server.id else self._standing(name)
         match standing:
-            case Standing.ALIVE:
-                return ""
+            case Standing.ALIVE:  # Raft notices a failure some seconds before gossip does
+                return "does not respond" if name in self._server.statistics().silent else ""
             case Standing.LEFT:
                 return "has left"
             case _:

@@ -105,6 +105,9 @@ class Gathering:
 class RestorableRegistry(WatchedRegistry):
     """A registry whose state can be replaced by a snapshot in the log."""
 
+    confidential = True
+    """Commands contain secrets, so `quorum` must not show them in the server's log."""
+
     def __init__(self) -> None:
         super().__init__()
         self._gathering = Gathering()

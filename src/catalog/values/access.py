@@ -10,7 +10,7 @@ import re
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
-from attrs import Attribute, Factory, field, frozen
+from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of
 
 from catalog.access.rules import NAMED, UNNAMED, Access, Rule, parse_rules
@@ -95,10 +95,15 @@ class Policy:
     description: str = field(default="", converter=clip, validator=check_text)
     datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
     """The data centres in which the policy is valid; empty means all."""
-    rules: tuple[Rule, ...] = field(default=Factory(lambda one: parse_rules(one.text), True))
+    rules: tuple[Rule, ...] = ()
     """The rules in `text`. They are parsed once, so that all agents apply the same ones."""
     create_index: int = 0
     modify_index: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        # Not as a default: encodings omit those, so each reader would parse the text again.
+        if not self.rules:
+            object.__setattr__(self, "rules", parse_rules(self.text))
 
 
 def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:

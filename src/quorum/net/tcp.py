@@ -266,7 +266,7 @@ class TcpLinks:
         except trio.TooSlowError:
             self._log_closed(caller, f"it never said hello within {HANDSHAKE_TIMEOUT:g} s")
         except (QuorumError, OSError, trio.BrokenResourceError) as error:
-            self._log_closed(caller, str(error))
+            self._log_closed(caller, str(error) or "it closed the connection")
         finally:
             self._accepted -= 1
             await trio.aclose_forcefully(raw)

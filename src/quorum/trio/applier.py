@@ -181,6 +181,7 @@ class Applier:
             )
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS:
+            confidential = getattr(self._machine, "confidential", False)
             tell(
                 WARNING,
                 "slow_apply",
@@ -191,7 +192,7 @@ class Applier:
                 seconds=seconds,
                 first=run.first,
                 last=run.last,
-                command=without_envelope(run.payloads[0]),
+                command="not shown" if confidential else without_envelope(run.payloads[0]),
             )
         return results
 

@@ -340,7 +340,7 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
         tell(
             WARNING,
             "no_leader",
-            "%(server)s has had no leader for %(seconds)d s, so it answers no requests. Voters: "
+            "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "
             "%(voters)s; without an answer: %(silent)s",
             server=statistics.id,
             seconds=seconds,

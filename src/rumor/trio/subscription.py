@@ -99,7 +99,11 @@ class Publisher:
         kind = type(notification).__name__.lower()
         fields = {"agent": self.agent, "member": peer.name, "address": format_address(peer.address)}
         level = logging.WARNING if isinstance(notification, Conflicted) else logging.INFO
-        log_event(log, level, kind, f"%(agent)s: %(member)s {kind} (%(address)s)", **fields)
+        text = f"%(agent)s: %(member)s {kind} (%(address)s)"
+        if isinstance(notification, Conflicted):
+            rival = format_address(notification.rival).replace("%", "%%")
+            text += f": another agent at {rival} uses this name"
+        log_event(log, level, kind, text, **fields)
         event = event_of(notification)
         if isinstance(event, Conflicted):
             self._conflicts[peer.name] = trio.current_time(), event

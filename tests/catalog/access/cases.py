@@ -109,7 +109,7 @@ REQUESTS: dict[str, list[r.Request[Any]]] = {
         r.Keys("ka/", separator="/"), r.AskedSession(ID), r.Queries(), r.ExecuteQuery("qa"),
         r.ExecuteQuery("qa-token"), r.ExplainQuery("qa-token"), r.RunQuery(QUERY.service),
         r.Coordinates(), r.LocalServices(), r.LocalChecks(), r.Events(), r.ResolveToken(),
-        r.Authorize(()),
+        r.Authorize(()), r.History(), r.InstancesAt(2**42), r.Overview(), r.LockHolders(),
     ],
     "key:read:ka": [r.Get("ka"), r.Get("ka", after=1)],
     "key:read:ka*": [r.FollowKeys("ka", None),
@@ -124,7 +124,7 @@ REQUESTS: dict[str, list[r.Request[Any]]] = {
     "service:write:sv-local service:write:new": [r.Register(Service("new", "mine"))],
     REMOVE_MINE: [r.Deregister("mine")],
     "node:write:n1": [r.Maintain(), r.RegisterLocalCheck(TtlCheck(600, id="node"))],
-    "node:write:node-x": [r.UpdateCoordinate(PLACE)],
+    "node:write:node-x": [r.UpdateCoordinate(PLACE), r.ReportAgent("node-x", 1)],
     "session:write:node-x": [r.RenewSession(ID)],
     "query:read:qa": [r.AskedQuery(ID)],
     "event:write:ev": [r.FireEvent("ev")],
@@ -156,6 +156,8 @@ ENDPOINTS = {
         GET query/qa/execute; GET query/qa-token/explain;
         GET coordinate/nodes; GET coordinate/node/node-x; GET acl/token/self; GET acl/replication;
         POST acl/login; POST internal/acl/authorize []; GET connect/intentions;
+        GET overview; GET history; GET history/instances?at=2100-01-01T00:00:00Z; GET locks;
+        GET instances; GET instances?service=sv-a;
         GET connect/intentions/match?by=source&name=web;
         PUT txn [{{"KV":{{"Verb":"get-tree","Key":"k"}}}}]""",
     "key:read:ka": "GET kv/ka; GET kv/ka?raw&stale",

@@ -93,3 +93,16 @@ async def test_the_first_token_is_refused_with_the_way_to_reset_it(run):
 
     assert status == 1
     assert "reset index" in errors
+
+
+async def test_a_list_without_a_token_says_that_it_may_be_incomplete(run, monkeypatch):
+    """Otherwise the registry would look empty."""
+    assert "" == (await run("members"))[2]
+    monkeypatch.delenv(TOKEN_VARIABLE)
+    assert "incomplete without a token" in (await run("members"))[2]
+
+
+async def test_the_anonymous_token_gets_a_policy(run, agent):
+    """It has a name in place of its accessor ID."""
+    assert 0 == (await run("acl", "update", "anonymous", "--policy", "builtin/global-read-only"))[0]
+    assert await agent.get("a") is None

@@ -14,9 +14,10 @@ import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
 from catalog import requests as r
 from catalog.access.audit import open_audit
-from catalog.values.access import DeletePolicy, SetToken, Token
+from catalog.values.access import DeletePolicy, Policy, SetPolicy, SetToken, Token
 from catalog.values.commands import SetQuery
 from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService
+from catalog.values.wire import decode, encode
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
 
@@ -176,3 +177,19 @@ def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, capl
                 audit.write(r.Get("a"), None, (), "denied")
     assert ["log", "log.1", "log.2"] == sorted(one.name for one in tmp_path.iterdir())
     assert 1 == caplog.text.count("the audit log cannot be written")
+
+
+def test_replicas_do_not_parse_a_policy(monkeypatch):
+    """One without the HCL parser, or with another version of it, would get another state."""
+    command = SetPolicy(Policy(str(uuid4()), "p", 'operator = "read"'))
+    monkeypatch.delattr("catalog.values.access.parse_rules")
+    assert command.policy.rules
+    assert command == decode(encode(command))
+
+
+async def test_a_slow_command_is_logged_without_its_secret(agent, make_token, monkeypatch, caplog):
+    """JSON logs contain all fields of a record."""
+    monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", -1)
+    secret = await make_token(agent, READ_A)
+    assert "the state machine took" in caplog.text
+    assert secret not in repr([vars(record) for record in caplog.records])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import TypeVar
@@ -13,12 +14,19 @@ import trio
 import catalog
 from catalog.interfaces.cli.exit_status import FAILED, NO_AGENT, USAGE, Failure, sentence
 from catalog.interfaces.cli.local_agent import locate
+from catalog.interfaces.cli.operating_arguments import HOUSEKEEPING
 from catalog.interfaces.cli.parser import TOKEN_VARIABLE
+from catalog.requests import Info
 from quorumkit.errors import first_error
 
 __all__ = ["ask"]
 
 T = TypeVar("T")
+
+ANONYMOUS_HINT = (
+    "catalog: this cluster has access control, so the result may be incomplete without a token: "
+    "use --token-file or CATALOG_TOKEN_FILE\n"
+)
 
 
 def ask(
@@ -33,10 +41,11 @@ def ask(
     """
 
     async def main() -> T:
-        async with catalog.connect(
-            options.agent, trust=_trust(options), token=_token(options)
-        ) as client:
+        token = _token(options)
+        async with catalog.connect(options.agent, trust=_trust(options), token=token) as client:
             connected.append(True)
+            if not token and _is_list(options) and (await client.ask(Info())).needs_token:
+                sys.stderr.write(ANONYMOUS_HINT)
             there: str | None = options.__dict__.get("dc")
             return await question(client.at(there) if there else client, options)
 
@@ -44,6 +53,13 @@ def ask(
     connected: list[bool] = []
     with _failures(options, connected):
         return trio.run(main)
+
+
+def _is_list(options: argparse.Namespace) -> bool:
+    """Return true for commands whose result access control may filter without an error."""
+    verb = getattr(options, "verb", None)
+    lists = verb in (None, "list", "export") or getattr(options, "recurse", False)
+    return lists and options.command not in ("info", "datacenters", "lock", *HOUSEKEEPING)
 
 
 def _token(options: argparse.Namespace) -> str:
@@ -79,7 +95,10 @@ def _failures(options: argparse.Namespace, connected: list[bool]) -> Iterator[No
         if not isinstance(error, catalog.CatalogError | OSError | ValueError | TypeError):
             raise
         if connected:
-            raise Failure(f"{where}: {sentence(error)}", FAILED) from None
+            text = sentence(error)
+            if isinstance(error, catalog.NoLeader) and not getattr(options, "stale", True):
+                text = f"{text.removesuffix('; nothing was written')}; --stale needs no leader"
+            raise Failure(f"{where}: {text}", FAILED) from None
         if not isinstance(error, catalog.NoServers):
             raise Failure(f"{where}: {sentence(error)}", USAGE) from None
         raise Failure(f"{where}: {_not_connected(error, options.agent)}", NO_AGENT) from None

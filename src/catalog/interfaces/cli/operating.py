@@ -120,13 +120,15 @@ async def _restore(client: catalog.Catalog, options: argparse.Namespace) -> None
 def _inspect(options: argparse.Namespace) -> None:
     try:
         saved = unpack(options.file.read_bytes())
+        counts = saved.counts()
     except (OSError, catalog.ProtocolError) as error:
         raise Failure(f"snapshot inspect: {options.file}: {error}") from None
     facts = {
         "cluster": saved.cluster,
         "index": saved.index,
         "version": saved.version,
-        "bytes": len(saved.image),
+        "saved": saved.time or "unknown",
+        **counts,
     }
     if options.json:
         print_json(facts)
@@ -174,6 +176,9 @@ async def _keyring(client: catalog.Catalog, options: argparse.Namespace) -> None
         for name, count in sorted(report.keys.items())
     ]
     print_table(("fingerprint", "installed on", "primary on"), rows)
+    if action is KeyAction.ROTATE:
+        setting = "encrypt_wan" if options.wan else "encrypt"
+        say(f"The new key is in use. Now set `{setting}` to it in all configuration files.")
     if report.silent:
         say(f"no answer from {', '.join(report.silent)}")
 

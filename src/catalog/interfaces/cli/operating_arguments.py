@@ -14,7 +14,7 @@ from catalog.interfaces.cli.parser import (
     seconds,
 )
 
-__all__ = ["COMMANDS", "add_commands"]
+__all__ = ["COMMANDS", "HOUSEKEEPING", "add_commands"]
 
 HOUSEKEEPING = ("leave", "force-leave", "join", "reload", "metrics")
 COMMANDS = ("operator", "snapshot", "event", "keyring", *HOUSEKEEPING)

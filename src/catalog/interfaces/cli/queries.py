@@ -97,7 +97,7 @@ async def nodes(client: catalog.Catalog, options: argparse.Namespace) -> None:
         print_json([plain.node(one) for one in found])
         return
     print_table(
-        ("node", "address", "role", "health", "services"),
+        ("node", "address", "role", "node health", "services"),
         [
             (
                 one.node.name,

@@ -18,6 +18,8 @@ log = logging.getLogger("catalog")
 
 
 RETRY_SECONDS = 5.0
+AT_START = ("encrypt", "encrypt_wan", "join", "retry_join", "bootstrap_expect")
+"""Settings that only matter while an agent starts, so a change needs no restart."""
 
 
 class Configured:
@@ -94,8 +96,8 @@ class Configured:
                 if not same or one not in old.services or one.id in self._pending:
                     lines.append(await self._register(one))
         fixed = old.fixed(new)
-        if keys := [name for name in fixed if name.startswith("encrypt")]:
-            lines.append(f"used at the next start: {', '.join(keys)}")
-        if others := [name for name in fixed if name not in keys]:
+        if later := [name for name in fixed if name in AT_START]:
+            lines.append(f"used at the next start: {', '.join(later)}")
+        if others := [name for name in fixed if name not in later]:
             lines.append(f"needs a restart: {', '.join(others)}")
         return tuple(sorted(lines)) or ("nothing has changed",)

@@ -108,6 +108,7 @@ async def test_a_snapshot_is_saved_looked_at_and_restored(
     await agent.put("after", b"2")
     facts = json.loads((await run("snapshot", "inspect", path, "--json"))[1])
     assert ("default", "0.1.0") == (facts["cluster"], facts["version"])
+    assert (1, True) == (facts["keys"], facts["saved"].endswith("+00:00"))
     assert (await run("snapshot", "restore", path))[0] == 0
     assert ("before",) == await agent.keys()
     path.write_bytes(path.read_bytes()[:-1])
