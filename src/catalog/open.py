@@ -160,7 +160,9 @@ async def _open_lan(config: AgentConfig, trust: Trust | None) -> AsyncIterator[S
                 cluster_id,
                 listener=listener.protocol(QUORUM_MAGIC),
                 config=config.raft,
-                tls=None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, server),
+                tls=None
+                if trust is None
+                else ServersOnly(trust.cert, trust.key, trust.ca, role=server),
             ),
         )
 

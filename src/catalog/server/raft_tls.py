@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import trio
-from attrs import frozen
+from attrs import field, frozen
 
 import quorum
 from catalog.config.tls import SecureStream, check_names
@@ -14,7 +14,7 @@ from catalog.errors import ProtocolError
 class ServersOnly(quorum.Tls):
     """Refuses certificates of client agents and users, even if they have a server's name."""
 
-    role: str = ""
+    role: str = field(kw_only=True)
     """The name in the certificates of all servers."""
 
     async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:

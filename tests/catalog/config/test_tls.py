@@ -282,7 +282,7 @@ async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked)
     own = trust_of(issue("s1", ROLE))
     async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:
         with pytest.raises(quorum.ProtocolError, match="lacks the name server"):
-            await ServersOnly(own.cert, own.key, own.ca, ROLE).dial(stream, "s2")
+            await ServersOnly(own.cert, own.key, own.ca, role=ROLE).dial(stream, "s2")
 
 
 async def test_the_copy_of_a_client_agent_ends_and_the_original_stays(agents, issue):
