@@ -20,6 +20,7 @@ from prometheus_client.registry import Collector
 from catalog.agent import Agent, AgentStatistics
 from catalog.values.model import Status
 from quorum.metrics import ServerCollector
+from quorumkit.metrics import collected
 from rumor.metrics import families
 
 LABELS: Final = ("agent",)
@@ -49,12 +50,8 @@ class AgentCollector(Collector):
 @contextmanager
 def exported(agent: Agent, registry: CollectorRegistry) -> Iterator[None]:
     """Register an agent for the `with` block."""
-    collector = AgentCollector(agent)
-    registry.register(collector)
-    try:
+    with collected(AgentCollector(agent), registry):
         yield
-    finally:
-        registry.unregister(collector)
 
 
 def exposition(agent: Agent) -> str:

@@ -30,6 +30,7 @@ from quorum.core.raft import Statistics
 from quorum.facades import ServerFacade
 from quorum.trio.counters import Counters
 from quorum.trio.server import Server
+from quorumkit.metrics import collected
 
 __all__ = ["ServerCollector", "exported"]
 
@@ -84,12 +85,8 @@ class ServerCollector(Collector):
 @contextmanager
 def exported(server: Server | ServerFacade[Any], registry: CollectorRegistry) -> Iterator[None]:
     """Register a server for the `with` block."""
-    collector = ServerCollector(server)
-    registry.register(collector)
-    try:
+    with collected(ServerCollector(server), registry):
         yield
-    finally:
-        registry.unregister(collector)
 
 
 def _of_statistics(statistics: Statistics) -> Iterator[Metric]:

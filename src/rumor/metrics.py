@@ -24,6 +24,7 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from quorumkit.metrics import collected
 from rumor.core.messages import Name
 from rumor.properties import AgentProperties
 from rumor.trio.agent import Agent
@@ -59,12 +60,8 @@ class AgentCollector(Collector):
 @contextmanager
 def exported(agent: Agent | AgentProperties[Any], registry: CollectorRegistry) -> Iterator[None]:
     """Register an agent for the `with` block."""
-    collector = AgentCollector(agent)
-    registry.register(collector)
-    try:
+    with collected(AgentCollector(agent), registry):
         yield
-    finally:
-        registry.unregister(collector)
 
 
 def families(

@@ -5,9 +5,10 @@ from __future__ import annotations
 import builtins
 
 import pytest
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
+import quorum.metrics
 from catalog import Service, TtlCheck, connect
 from catalog.metrics import exported
 from catalog.requests.agent import Metrics
@@ -61,3 +62,16 @@ async def test_without_the_extra_it_says_what_to_install(agents, monkeypatch):
     monkeypatch.setattr(builtins, "__import__", refuse)
     with pytest.raises(ValueError, match=r"quorumkit\[metrics\]"):
         await agent.ask(Metrics())
+
+
+async def test_servers_of_one_process_share_their_help_lines(agents):
+    """Parsers refuse a second HELP line for a name."""
+    one, other = [await agents.start(name, server=True, bootstrap_expect=1) for name in "ab"]
+    await one.wait_leader()
+    await other.wait_leader()
+    registry = CollectorRegistry()
+    with exported(one, registry), quorum.metrics.exported(other.server, registry):
+        text = generate_latest(registry).decode()
+
+    assert 1 == text.count("# HELP quorum_has_leader ")
+    assert 2 == text.count("quorum_has_leader{")

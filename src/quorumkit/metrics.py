@@ -1,0 +1,52 @@
+"""Several servers or agents in one Prometheus registry; needs the extra `quorumkit[metrics]`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from threading import Lock
+from typing import Final
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+__all__ = ["collected"]
+
+
+class MergedCollector(Collector):
+    """Merges metrics of the same name: the text format allows one HELP line for each name."""
+
+    def __init__(self) -> None:
+        self.parts: list[Collector] = []
+
+    def collect(self) -> Iterator[Metric]:
+        """See `prometheus_client.registry.Collector.collect`."""
+        merged: dict[str, Metric] = {}
+        for part in tuple(self.parts):
+            for metric in part.collect():
+                first = merged.setdefault(metric.name, metric)
+                if first is not metric:
+                    first.samples += metric.samples
+        yield from merged.values()
+
+
+_merged: Final[dict[CollectorRegistry, MergedCollector]] = {}
+_lock: Final = Lock()
+
+
+@contextmanager
+def collected(collector: Collector, registry: CollectorRegistry) -> Iterator[None]:
+    """Add a collector's metrics to a registry during the block."""
+    with _lock:
+        merged = _merged.setdefault(registry, MergedCollector())
+        if not merged.parts:
+            registry.register(merged)
+        merged.parts.append(collector)
+    try:
+        yield
+    finally:
+        with _lock:
+            merged.parts.remove(collector)
+            if not merged.parts:
+                registry.unregister(_merged.pop(registry))
