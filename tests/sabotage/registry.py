@@ -6,6 +6,7 @@ simulator must detect each of them. `datacenters` has the rows about several dat
 
 from __future__ import annotations
 
+import ssl
 import sys
 from collections.abc import Iterator
 from math import inf
@@ -274,6 +275,40 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
     """The history shows events of services and keys that the caller may not read."""
     patch.setattr("catalog.server.history.is_visible", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/catalog/interfaces/http/test_ports.py"
+        "::test_other_addresses_check_the_host_only_on_request",
+        rows="tests.sabotage.registry",
+    )
+)
+def host_not_checked(patch: pytest.MonkeyPatch) -> None:
+    """The HTTP port accepts any `Host`, so a web page can use it under its own domain name."""
+    patch.setattr("catalog.interfaces.http.guard.Guard._is_own", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/catalog/interfaces/http/test_ports.py::test_https_can_require_client_certificates",
+        rows="tests.sabotage.registry",
+    )
+)
+def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
+    """HTTPS asks for a client certificate, but also accepts clients without one."""
+    patch.setattr(ssl, "CERT_REQUIRED", ssl.CERT_OPTIONAL)
+
+
+@broken(
+    Named(
+        "tests/catalog/rpc/test_frames.py::test_tags_are_refused_before_they_are_decoded",
+        rows="tests.sabotage.registry",
+    )
+)
+def tags_decoded(patch: pytest.MonkeyPatch) -> None:
+    """The server port decodes CBOR tags, some of which take seconds."""
+    patch.setattr("catalog.rpc.frames.STRICT", {})
 
 
 ROWS: dict[str, Row] = {
