@@ -29,7 +29,6 @@ import cbor2
 from attrs import frozen, has
 from cattrs import BaseConverter
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
-from cattrs.strategies import configure_tagged_union
 
 from catalog.errors import ProtocolError
 from catalog.values import model
@@ -289,13 +288,14 @@ def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
 
     They are immutable, and most of them are sent to many readers.
     """
-    plain, structure = converter.get_unstructure_hook(kind), converter.get_structure_hook(kind)
+    structure = converter.get_structure_hook(kind)
+    plain = cache(lambda: converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else _tagged)
     encodings, values = Cache(), Cache()
 
     def encoded(value: object) -> Any:
         if (known := encodings.get(id(value))) is not None:
             return known[1]
-        data = cbor2.dumps(plain(value))
+        data = cbor2.dumps(plain()(value))
         encodings.add(id(value), (value, data), len(data))  # keeping the value keeps its ID valid
         return data
 
@@ -314,6 +314,24 @@ def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
         converter.register_structure_hook(kind, decoded)
 
 
+def _tag_members(union: Any, converter: Cbor2Converter) -> None:
+    """Tag the members of a union; cattrs' own strategy would compile all their hooks at startup."""
+    kinds = {TAGS[kind]: kind for kind in get_args(union)}
+
+    def structure(plain: Any, _: Any) -> Any:
+        plain = plain.copy()
+        return converter.structure(plain, kinds[plain.pop("type")])
+
+    converter.register_unstructure_hook(union, _tagged)
+    converter.register_structure_hook(union, structure)
+
+
+def _tagged(value: object) -> Any:
+    plain = _inline().unstructure(value)
+    plain["type"] = TAGS[value.__class__]
+    return plain
+
+
 def _is_tuple(kind: Any) -> bool:
     return get_origin(kind) is tuple
 
@@ -330,7 +348,9 @@ def _is_plain_class(kind: Any) -> bool:
     return isinstance(kind, type) and get_origin(kind) is None and has(kind)
 
 
-def _converter(*, validate: bool) -> Cbor2Converter:
+def _converter(
+    *, validate: bool, embedded: tuple[Any, ...] = (Instance, Update, View)
+) -> Cbor2Converter:
     # Detailed validation doubles the cost of each entry, and its details are not shown.
     converter = make_converter(
         detailed_validation=False, forbid_extra_keys=True, omit_if_default=True
@@ -347,8 +367,8 @@ def _converter(*, validate: bool) -> Cbor2Converter:
     converter.register_structure_hook_factory(_is_mapping, _mapping_hook)
     converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)
     for union in UNIONS:
-        configure_tagged_union(union, converter, tag_generator=TAGS.__getitem__, tag_name="type")
-    for kind in (Instance, Update, View):
+        _tag_members(union, converter)
+    for kind in embedded:
         _encode_once(kind, converter)
     hook = converter.get_structure_hook(Check)
     converter.register_structure_hook_func(
@@ -362,7 +382,12 @@ def _converter(*, validate: bool) -> Cbor2Converter:
     return converter
 
 
-@cache  # making a converter takes longer than importing the whole package
+@cache
+def _inline() -> Cbor2Converter:
+    return _converter(validate=False, embedded=())
+
+
+@cache
 def _trusting() -> Cbor2Converter:
     return _converter(validate=False)
 

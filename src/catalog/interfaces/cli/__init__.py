@@ -59,10 +59,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _run(arguments: Sequence[str] | None) -> int:
-    options = parse(arguments)
-    name = MODULES.get(options.command, "queries")
     gc.disable()  # imports leave almost no garbage, and the search for it delays each command
     try:
+        options = parse(arguments)
+        name = MODULES.get(options.command, "queries")
         module = import_module(f"catalog.interfaces.cli.{name}")
     finally:
         if arguments is None:  # the command has this process to itself
