@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from attrs import define, field
 
-from quorum import Replica, command
+from quorum import Client, Replica, command
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -122,7 +122,7 @@ class Queue(Generic[V]):
         return len(self.items)
 
 
-async def wait_item(queue: Replica[Queue[V]]) -> V:
+async def wait_item(queue: Replica[Queue[V]] | Client) -> V:
     """Take the first item of a queue; wait until there is one."""
     while True:
         async for length in queue.watch(Queue.__len__):

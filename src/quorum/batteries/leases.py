@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from math import inf
 from typing import Any, Final, Generic, Literal, Self, TypeVar
 
@@ -117,11 +119,13 @@ class Leases(Expiring, Generic[V]):
         """Return the revision together with `items`, so that `Changes` can continue from there."""
         return self.revision, self.items(prefix)
 
-    def changes(self, prefix: str, after: int | None) -> tuple[int, list[Change[V]] | None]:
+    def changes(
+        self, prefix: str, after: int | None, limit: int = HISTORY_MAX
+    ) -> tuple[int, list[Change[V]] | None]:
         """Return the revision to continue from, and the changes after a revision; None if lost.
 
         This is the query of `Changes`. While only other keys change its result changes rarely, just
-        often enough that the watcher stays within the history.
+        often enough that the watcher stays within the history. It has at most `limit` changes.
         """
         if after is None:
             return self.revision, []
@@ -130,6 +134,8 @@ class Leases(Expiring, Generic[V]):
             return after, None
         recent = self.history[len(self.history) - behind :]
         found = [change for change in recent if change.key.startswith(prefix)]
+        if len(found) > limit:
+            return found[limit].revision - 1, found[:limit]
         return self.revision if found or behind >= HISTORY_MAX // 16 else after, found
 
     def next_expiry(self) -> float | None:
@@ -188,7 +194,7 @@ class Changes:
 
     def __init__(self, leases: Any, prefix: str = "", after: int | None = None) -> None:
         self._leases, self._prefix, self._after = leases, prefix, after
-        self._watch = leases.watch(Leases.changes, prefix, after)
+        self._request(HISTORY_MAX)
         self._received: deque[Change[Any]] = deque()
         self._is_lost = False
 
@@ -197,7 +203,8 @@ class Changes:
 
     async def __anext__(self) -> Change[Any]:
         while self._must_wait():
-            self._receive(*await anext(self._watch))
+            with self._fewer_if_too_large():
+                self._receive(*await anext(self._watch))
         return self._received.popleft()
 
     def __iter__(self) -> Self:
@@ -205,7 +212,8 @@ class Changes:
 
     def __next__(self) -> Change[Any]:
         while self._must_wait():
-            self._receive(*next(self._watch))
+            with self._fewer_if_too_large():
+                self._receive(*next(self._watch))
         return self._received.popleft()
 
     def _must_wait(self) -> bool:
@@ -221,4 +229,18 @@ class Changes:
         self._received.extend(changes or ())
         if revision != self._after:
             self._after = revision
-            self._watch = self._leases.watch(Leases.changes, self._prefix, revision)
+            self._request(min(2 * self._limit, HISTORY_MAX))
+
+    def _request(self, limit: int) -> None:
+        self._limit = limit
+        self._watch = self._leases.watch(Leases.changes, self._prefix, self._after, limit)
+
+    @contextmanager
+    def _fewer_if_too_large(self) -> Iterator[None]:
+        """Ask for fewer changes at a time if they do not fit into one reply to a client."""
+        try:
+            yield
+        except ValueError:
+            if self._limit == 1:
+                raise
+            self._request(max(1, self._limit // 16))

@@ -24,7 +24,7 @@ from typing import Any, Final
 import trio
 from attrs import define, field
 
-from quorum import NOW, Moment, QuorumError, Replica, Unavailable, command
+from quorum import NOW, Client, Moment, QuorumError, Replica, Unavailable, command
 from quorum.log import tell
 
 LEASE: Final = 15.0
@@ -121,7 +121,7 @@ class Locks:
 class _LockReference:
     """A reference to a single `Lock`, or to one named lock of `Locks`."""
 
-    def __init__(self, lock: Replica[Any], name: str | None) -> None:
+    def __init__(self, lock: Replica[Any] | Client, name: str | None) -> None:
         do: Any = _until_answered(lock.do)
         watch: Any = lock.watch
         kind = Lock if name is None else Locks
@@ -145,7 +145,7 @@ def _until_answered(do: Any) -> Callable[..., Awaitable[Any]]:
 
 @asynccontextmanager
 async def hold(
-    lock: Replica[Lock] | Replica[Locks],
+    lock: Replica[Lock] | Replica[Locks] | Client,
     *,
     name: str | None = None,
     holder: str = "",
@@ -157,9 +157,9 @@ async def hold(
     expires.
 
     Args:
-        lock: a replica of `Lock` or `Locks`.
+        lock: a replica or a client of `Lock` or `Locks`.
         name: selects one lock of `Locks`.
-        holder: the holder's name, for display; by default the server's name.
+        holder: the holder's name, for display; by default the server's name, or "client".
         lease: seconds until the lock expires if the holder crashes. It must be much longer than an
             election, or a leader change loses the lock.
 
@@ -169,7 +169,8 @@ async def hold(
 
     """
     one = _LockReference(lock, name)
-    token, asked = await _acquire(one, holder or lock.server.id, lease)
+    holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
+    token, asked = await _acquire(one, holder, lease)
     problem: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -194,7 +195,7 @@ async def hold(
 
 
 async def lead(
-    lock: Replica[Lock] | Replica[Locks],
+    lock: Replica[Lock] | Replica[Locks] | Client,
     work: Callable[[int], Awaitable[object]],
     *,
     name: str | None = None,
@@ -225,7 +226,7 @@ async def _acquire(lock: _LockReference, holder: str, lease: float) -> tuple[int
             token = token if await lock.renew(token, lease) else 0
         if token:
             return token, asked
-        with trio.move_on_after(left + EXPIRY_MARGIN):
+        with trio.move_on_after(left + EXPIRY_MARGIN), suppress(Unavailable):
             async for free in lock.watch_free():
                 if free:
                     break

@@ -37,6 +37,10 @@ PREFIX = b"C"
 CLIENTS_MAX = 512
 """Connections of clients to one server; more are closed at once."""
 
+SPARE_CONNECTIONS = 64
+"""Further connections that may wait for their first byte. Together with those of servers the total
+stays below the 1,024 files that a process may usually open, so the journal can still open one."""
+
 BODY_BYTES_MAX = 16 << 20
 """Size of a request or a reply."""
 
@@ -73,7 +77,7 @@ class ClientPort:
         return True
 
     async def _is_client(self, raw: trio.SocketStream) -> bool:
-        if self._undecided >= CLIENTS_MAX:
+        if self._undecided + self._clients >= CLIENTS_MAX + SPARE_CONNECTIONS:
             return False
         self._undecided += 1
         try:

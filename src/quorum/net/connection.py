@@ -7,7 +7,7 @@ All but the magic may go through TLS (`quorum.net.tls`).
 
 **Sending** does not wait. The kernel takes what it can, and the rest goes into an outbox with a
 limit, which a task empties. When the outbox is full its oldest frames are dropped; Raft repairs
-that.
+that. A sender whose frames must not be lost calls `wait_room` first.
 
 **Keepalive.** A proxy or a tunnel that forgets a connection leaves it open without data at both
 ends. So each end sends an empty frame when it has sent nothing else for a second, and closes a
@@ -98,6 +98,7 @@ class Connection:
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
+        self._senders = trio.lowlevel.ParkingLot()
         self._has_sent = self._has_received = True  # since the last check
         self._silent_checks = 0
 
@@ -122,6 +123,11 @@ class Connection:
         if sent < len(data):
             self._draining = True
             self._nursery.start_soon(self._drain, memoryview(data)[sent:])
+
+    async def wait_room(self, size: int) -> None:
+        """Wait until `send` takes so many bytes without dropping any; this is no checkpoint."""
+        while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
+            await self._senders.park()
 
     async def receive(self) -> list[bytes]:
         """Return the bodies of the frames that one read completed; none at the end of the stream.
@@ -176,11 +182,18 @@ class Connection:
             while data:
                 await self._stream.send_all(data)
                 data = b"".join(self._outbox)
-                self._outbox.clear()
-                self._outbox_bytes = 0
+                self._clear_outbox()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
-            self._outbox.clear()  # the connection is broken: `receive` will raise
+            pass  # the connection is broken: `receive` will raise
+        finally:
+            self._clear_outbox()
         self._draining = False
+
+    def _clear_outbox(self) -> None:
+        self._outbox.clear()
+        self._outbox_bytes = 0
+        if self._senders:
+            self._senders.unpark_all()
 
 
 async def greet(

@@ -7,10 +7,9 @@ between slices, so that heartbeats are not late. Effects are always performed in
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
-from heapq import heapify, heappop, heappush
 from itertools import accumulate, count
 from logging import WARNING
 from time import perf_counter
@@ -61,7 +60,7 @@ class Applier:
         self._orders: deque[Apply | Restore | Snapshot] = deque()
         self._ordered = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
-        """A heap of callers that wait for an index."""
+        """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
         self._watcher_numbers = count()
 
     def perform(self, order: Apply | Restore | Snapshot) -> Sequence[Applied]:
@@ -81,13 +80,13 @@ class Applier:
             await trio.lowlevel.checkpoint()
             return
         watcher = (index, next(self._watcher_numbers), Waiter())
-        heappush(self._watchers, watcher)
+        insort(self._watchers, watcher)
         try:
             await watcher[2].wait()
         except trio.Cancelled:
-            if watcher in self._watchers:  # else its entry was applied in the same moment
-                self._watchers.remove(watcher)
-                heapify(self._watchers)
+            at = bisect_left(self._watchers, watcher)
+            if watcher in self._watchers[at : at + 1]:  # else its entry was applied meanwhile
+                del self._watchers[at]
             raise
 
     def close(self, error: MakeError) -> None:
@@ -248,7 +247,7 @@ class Applier:
 
     def _wake_watchers(self) -> None:
         while self._watchers and self._watchers[0][0] <= self.index:
-            heappop(self._watchers)[2].settle(self.index)
+            self._watchers.pop(0)[2].settle(self.index)
 
 
 def _slice_end(entries: Entries, start: int) -> int:

@@ -50,6 +50,7 @@ async def retry(
     *,
     random: Random,
     timeout: float = inf,  # noqa: ASYNC109 - attempts end by themselves, and are not cancelled
+    waited: float = 0.0,
     writes: bool = True,
 ) -> T:
     """Call `attempt` until it returns, and return its result.
@@ -60,6 +61,7 @@ async def retry(
             all other errors do not.
         random: varies the pauses, so that clients do not retry at the same moment.
         timeout: seconds after which no further attempt is made.
+        waited: seconds of the timeout that the caller has already spent in a queue.
         writes: False if the attempts change nothing, so that their outcome is never in doubt.
 
     Raises:
@@ -67,7 +69,7 @@ async def retry(
 
     """
     last: QuorumError
-    began, in_doubt = trio.current_time(), False
+    began, in_doubt = trio.current_time() - waited, False
     for pause in pauses(random):
         try:
             return await attempt()

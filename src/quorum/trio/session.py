@@ -81,8 +81,11 @@ class Session:
             Unavailable: there was no result within the session's timeout.
 
         """
+        waited = 0.0
         while self._next - self._below >= self._window:
+            began = trio.current_time()
             await self._room.park()
+            waited += trio.current_time() - began
         sequence = self._next
         self._next += 1
         self._in_flight[sequence] = None
@@ -91,7 +94,7 @@ class Session:
             return await self._send(command_request(self.id, sequence, self._below, command))
 
         try:
-            return await retry(attempt, random=self._random, timeout=self._timeout)
+            return await retry(attempt, random=self._random, timeout=self._timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
             free = self._window - (self._next - self._below)
@@ -228,7 +231,7 @@ async def begin_session(
         sent = trio.current_time()
         return await propose(open_request(ttl_ms))
 
-    match await retry(attempt, random=random, timeout=timeout - waited, writes=False):
+    match await retry(attempt, random=random, timeout=timeout, waited=waited, writes=False):
         case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
             return Session(propose, (id, ttl_ms, window), sent, random, timeout)
         case answer:

@@ -12,7 +12,7 @@ from attrs import define, field, frozen
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import aio, blocking, command, members
-from quorum.batteries import Change, Changes, Counter, Dict, Leases
+from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue
 from quorum.machine.commands import encode
 from quorum.net import client_port
 from quorum.net.framing import frame
@@ -32,6 +32,8 @@ class App:
     total: int = 0
     jobs: Dict[tuple[int, int], Job] = field(factory=Dict)
     leases: Leases[str] = field(factory=Leases)
+    lock: Lock = field(factory=Lock)
+    queue: Queue[int] = field(factory=Queue)
 
     @command
     def add(self, number: int) -> int:

@@ -890,3 +890,22 @@ async def test_requests_at_an_isolated_leader_end_even_if_it_does_not_step_down(
             with pytest.raises(NotLeader):
                 await request
     assert leader.is_leader
+
+
+async def test_a_cancelled_wait_does_not_look_at_all_others(autojump_clock, cluster):
+    """The polls of thousands of watches end together; that blocked the server for seconds."""
+    await cluster.start()
+    leader, comparisons = await cluster.leader(), []
+
+    class Counted(int):
+        __hash__ = int.__hash__
+
+        def __eq__(self, other):
+            comparisons.append(other)
+            return int(self) == int(other)
+
+    with trio.move_on_after(0.01):
+        async with trio.open_nursery() as nursery:
+            for _ in range(300):
+                nursery.start_soon(leader.wait_applied, Counted(1000))
+    assert len(comparisons) < 300 * 30

@@ -27,6 +27,7 @@ from quorum import (
     Sessions,
     Stopped,
     Superseded,
+    Unavailable,
     open_server,
     open_session,
 )
@@ -509,3 +510,19 @@ async def test_an_invalid_time_to_live_is_refused(autojump_clock, cluster, ttl):
         async with open_at(cluster, ttl=ttl):
             pass
     assert [] == cluster.tries
+
+
+async def test_the_wait_for_the_window_counts_towards_the_timeout(autojump_clock, cluster):
+    """Five windows of callers used to wait for five timeouts. The clock is virtual."""
+    await cluster.start()
+
+    async def fail():
+        with pytest.raises(Unavailable):
+            await session.propose(b"x")
+
+    async with open_session(cluster.propose, timeout=10.0) as session:
+        cluster.out_of_reach = True
+        with trio.fail_after(11.0):
+            async with trio.open_nursery() as callers:
+                for _ in range(5 * cluster.limits["window_max"]):
+                    callers.start_soon(fail)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from itertools import count
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from quorum.core.messages import Members
 from quorum.errors import (
     ConfigError,
     Indeterminate,
+    ProposalError,
     QuorumError,
     Stopped,
     Unavailable,
@@ -25,21 +27,40 @@ from quorum.trio.futures import Waiter
 from quorum.trio.remote import protocol
 from quorum.trio.retry import FinalError
 from quorumkit.addresses import parse_address
+from quorumkit.nursery import background_tasks
 
 CONNECT_SECONDS: Final = 2.0
 """Time for a connection and its handshake, before the next server is tried."""
+
+MEMBERS_SECONDS: Final = 2.0
+"""How often a connected client asks for the members, so that it follows a cluster that moves."""
+
+_HELLO: Final = protocol.pack(0, "hello", protocol.VERSION)
 
 
 class _Line:
     """One connection, and the requests that wait for its replies."""
 
-    def __init__(self, address: str) -> None:
-        self.address = address
+    def __init__(self, address: str, name: str) -> None:
+        self.address, self.name = address, name
         self.connection: Connection | None = None
         """None before the handshake and after the end."""
         self.dialled = trio.Event()
         self.scope = trio.CancelScope()
         self.waiters: dict[int, Waiter] = {}
+
+    async def exchange(self, number: int, message: bytes) -> Any:
+        """Send a request and return its reply; raise `Unavailable` if it could not be sent."""
+        if self.connection is not None:
+            await self.connection.wait_room(len(message))
+        if self.connection is None:
+            raise Unavailable("the connection has ended")
+        self.connection.send((message,))
+        waiter = self.waiters[number] = Waiter()
+        try:
+            return await waiter.wait()
+        finally:
+            del self.waiters[number]
 
 
 class Channel:
@@ -67,19 +88,13 @@ class Channel:
         number, line = next(self._numbers), self._open_line()
         message = protocol.pack(number, *fields)
         await line.dialled.wait()
-        if line.connection is None:
-            raise Unavailable(self._describe_failures())
-        line.connection.send((message,))
-        waiter = line.waiters[number] = Waiter()
         try:
             with trio.fail_after(seconds):
-                result = protocol.result_of(await waiter.wait())
+                result = protocol.result_of(await line.exchange(number, message))
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:
             self._leave(line, str(error) or f"no answer within {seconds:g} s")
             kind = Unavailable if isinstance(error, Unavailable) else Indeterminate
             raise kind(self._describe_failures()) from None
-        finally:
-            line.waiters.pop(number, None)
         self._failures.clear()
         return result
 
@@ -96,7 +111,7 @@ class Channel:
         if self._nursery.cancel_scope.cancel_called:
             raise FinalError(_closed)
         if self._line is None:
-            self._line = _Line(self._addresses[0])
+            self._line = _Line(self._addresses[0], self._names[self._addresses[0]])
             self._addresses.rotate(-1)
             self._nursery.start_soon(self._run, self._line)
         return self._line
@@ -119,13 +134,11 @@ class Channel:
         try:
             with line.scope, trio.fail_after(CONNECT_SECONDS) as handshake:
                 async with await trio.open_tcp_stream(*parse_address(line.address)) as raw:
-                    stream = await introduce(raw, self._tls, self._names[line.address])
+                    stream = await introduce(raw, self._tls, line.name)
                     async with keep_alive(stream) as connection:
                         await self._greet(connection)
                         handshake.relative_deadline = float("inf")
-                        line.connection = connection
-                        line.dialled.set()
-                        await _deliver_replies(connection, line.waiters)
+                        await self._deliver_replies(line, connection)
         except trio.TooSlowError:
             why = f"no answer within {CONNECT_SECONDS:g} s"
         except (OSError, QuorumError, TypeError, ValueError, trio.BrokenResourceError) as error:
@@ -134,7 +147,7 @@ class Channel:
             self._leave(line, why)
 
     async def _greet(self, connection: Connection) -> None:
-        connection.send((protocol.pack(0, "hello", protocol.VERSION),))
+        connection.send((_HELLO,))
         try:
             (body,) = await connection.receive()
         except (OSError, ValueError) as error:
@@ -143,12 +156,24 @@ class Channel:
             ) from error
         self.learn(Members.from_bytes(protocol.result_of(protocol.unpack(body))))
 
+    async def _deliver_replies(self, line: _Line, connection: Connection) -> None:
+        async with background_tasks() as nursery:
+            nursery.start_soon(self._follow_members, line)
+            line.connection = connection
+            line.dialled.set()
+            try:
+                while bodies := await connection.receive():
+                    for reply in map(protocol.unpack, bodies):
+                        if reply[0] in line.waiters:  # else its caller was cancelled
+                            line.waiters[reply[0]].settle(reply)
+            finally:
+                line.connection = None  # now, because other tasks run while it is being closed
 
-async def _deliver_replies(connection: Connection, waiters: dict[int, Waiter]) -> None:
-    while bodies := await connection.receive():
-        for reply in map(protocol.unpack, bodies):
-            if reply[0] in waiters:  # else its caller was cancelled
-                waiters[reply[0]].settle(reply)
+    async def _follow_members(self, line: _Line) -> None:
+        while True:
+            await trio.sleep(MEMBERS_SECONDS)
+            with suppress(ProposalError):
+                self.learn(Members.from_bytes(protocol.result_of(await line.exchange(0, _HELLO))))
 
 
 def _parse_server(text: str) -> tuple[str, str]:

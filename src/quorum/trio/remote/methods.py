@@ -13,6 +13,9 @@ from quorum.machine.replicated_object import Replicated, part_of
 CACHED_MAX = 1024
 """Methods whose converters are kept."""
 
+CONTAINER_QUERIES = ("__len__", "__contains__", "__getitem__")
+"""The special methods that count as public."""
+
 
 @lru_cache(CACHED_MAX)
 def describe(root: Any, path: Path, method: Callable[..., Any]) -> Command:
@@ -34,7 +37,9 @@ def check_query(query: Callable[..., Any]) -> None:
     """Raise TypeError unless a server can find this query by its name."""
     if marked(query) is not None:
         raise TypeError(f"{query.__qualname__} is a command: use `do`; nothing was changed")
-    if not inspect.isfunction(query) or query.__name__.startswith(("_", "<")):
+    if not inspect.isfunction(query) or (
+        query.__name__.startswith(("_", "<")) and query.__name__ not in CONTAINER_QUERIES
+    ):
         raise TypeError(
             f"a client cannot send {query!r} to the servers: pass a public method of the "
             f"replicated class, such as `Counter.get`"

@@ -41,7 +41,12 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
 
 def pack(*fields: object) -> bytes:
     """Return the frame of a message; raise ValueError if it is too large."""
-    return frame(result_codec.encode(list(fields), bytes_max=BODY_BYTES_MAX))
+    try:
+        return frame(result_codec.encode(list(fields), bytes_max=BODY_BYTES_MAX))
+    except ValueError as error:
+        raise ValueError(
+            f"the request or its reply cannot be sent, {error}: write or read smaller parts"
+        ) from None
 
 
 def unpack(body: bytes) -> list[Any]:

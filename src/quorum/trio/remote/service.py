@@ -23,7 +23,7 @@ from quorum.trio.server import Server
 from quorumkit.nursery import background_tasks
 
 REQUEST_BYTES_MAX: Final = 128 << 20
-"""Memory for the unanswered requests of all clients. Further ones fail with `Overloaded`."""
+"""Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
 
 TASK_BYTES: Final = 8 << 10
 """What a request counts for in addition to its own size."""
@@ -79,11 +79,21 @@ class Service:
             reply = protocol.pack_error(number, error)
         finally:
             self._request_bytes -= len(body) + TASK_BYTES
+        self._request_bytes += len(reply) + TASK_BYTES
+        try:
+            if self._request_bytes > 2 * REQUEST_BYTES_MAX:
+                raise ProtocolError("too many replies wait until clients read them")
+            await connection.wait_room(len(reply))
+        finally:
+            self._request_bytes -= len(reply) + TASK_BYTES
         connection.send((reply,))
 
-    async def _perform(self, request: list[Any]) -> Any:
+    def _check_memory(self) -> None:
         if self._request_bytes > REQUEST_BYTES_MAX:
             raise Overloaded("too many requests of clients are pending; nothing was written")
+
+    async def _perform(self, request: list[Any]) -> Any:
+        self._check_memory()
         server = self._server
         match request:
             case ["hello", protocol.VERSION]:
@@ -130,6 +140,7 @@ class Service:
         await self._server.read_barrier()
         with trio.move_on_after(seconds):
             while True:
+                self._check_memory()  # one entry or one barrier wakes many readers
                 try:
                     result = query.method(part_of(self._machine.state, path), **arguments)
                 except Exception as error:

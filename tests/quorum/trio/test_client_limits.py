@@ -1,0 +1,125 @@
+"""Clients under strain: large values, broken connections, and a cluster that moves."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+import quorum
+from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
+from quorum.net import client_port, connection
+from quorum.trio.remote import channel, protocol
+from tests.quorum.net.test_tls import Issuer
+from tests.quorum.trio.test_client import App, Servers
+
+
+@pytest.fixture
+async def servers(nursery):
+    return Servers(nursery)
+
+
+@pytest.fixture
+async def secure(servers, tmp_path):
+    """A client of one server, with TLS: all frames then go through the outbox."""
+    tls = Issuer(tmp_path).issue("a")
+    await servers.start("a", tls=tls)
+    async with quorum.connect(f"a={servers.at['a']}", tls=tls) as client:
+        await client.do(App.add, 1)
+        yield client
+
+
+async def test_a_call_while_the_connection_closes_is_repeated(secure, monkeypatch):
+    """It used to start a task in the closed nursery of the connection."""
+    closing, close = trio.Event(), trio.SocketStream.aclose
+
+    async def close_slowly(stream):
+        closing.set()
+        with trio.CancelScope(shield=True):
+            await trio.sleep(0.05)
+        await close(stream)
+
+    monkeypatch.setattr(trio.SocketStream, "aclose", close_slowly)
+    await trio.sleep(0.01)
+    secure._calls.channel._line.connection.scope.cancel()
+    await closing.wait()
+    assert await secure.do(App.add, 1) == 2
+
+
+async def test_a_full_outbox_drops_no_request_and_no_reply(secure, monkeypatch):
+    """Raft repairs such a loss at once, but a client would wait for its whole timeout."""
+    monkeypatch.setattr(connection, "OUTBOX_BYTES_MAX", 5000)
+    leases, line = secure.part(lambda app: app.leases), secure._calls.channel._line
+    for call in ((leases.do, Leases.put, "k", "v" * 2000), (leases.read, Leases.get, "k")):
+        async with trio.open_nursery() as tasks:
+            for _ in range(20):
+                tasks.start_soon(*call)
+    assert secure._calls.channel._line is line
+
+
+async def test_changes_that_exceed_one_reply_come_in_several(secure, monkeypatch):
+    """Any other result of that size is refused, with advice."""
+    monkeypatch.setattr(protocol, "BODY_BYTES_MAX", 3000)
+    leases = secure.part(lambda app: app.leases)
+    for key in ("a1", "b", "a2", "a3"):
+        await leases.do(Leases.put, key, "v" * 2000)
+    changes = Changes(leases, "a", after=0)
+    assert [(await anext(changes)).key for _ in range(3)] == ["a1", "a2", "a3"]
+    with pytest.raises(ValueError, match="smaller parts"):
+        await leases.read(Leases.items)
+
+
+async def test_a_connected_client_learns_of_new_members(servers, monkeypatch):
+    """Otherwise it is lost when all servers that it knew have been replaced."""
+    monkeypatch.setattr(channel, "MEMBERS_SECONDS", 0.02)
+    await servers.start("a")
+    await servers.start("b", join=True)
+    first, second = (servers.replicas[name].server for name in "ab")
+    async with quorum.connect(servers.at["a"]) as client:
+        await client.do(App.add, 1)
+        await first.add_member("b", servers.at["b"])
+        async with quorum.connect(servers.at["b"]) as operator:
+            while "b" not in (await operator.status()).members.voters:  # noqa: ASYNC110
+                await trio.sleep(0.02)
+            await trio.sleep(0.05)
+            await operator.remove_member("a")
+        servers.scopes["a"].cancel()
+        await second.wait_leader()
+        assert await client.do(App.add, 1) == 2
+
+
+async def test_a_client_can_use_queues_and_containers(secure):
+    """Their queries are special methods. Others of that kind stay private."""
+    queue, jobs = secure.part(lambda app: app.queue), secure.part(lambda app: app.jobs)
+    await queue.do(Queue.put, 7)
+    assert await wait_item(queue) == 7
+    assert await jobs.read(Dict.__contains__, [1, 2]) is False
+    with pytest.raises(TypeError, match="public method"):
+        await secure.read(App.__init__)
+
+
+async def test_a_client_can_hold_a_lock(secure):
+    """It has no server whose name could be the holder's."""
+    lock = secure.part(lambda app: app.lock)
+    async with hold(lock):
+        assert not await lock.read(Lock.is_free)
+    assert await lock.read(Lock.is_free)
+
+
+async def test_clients_and_silent_callers_share_one_limit(monkeypatch):
+    """With a limit each they could take all 1,024 files of a process, and stop its journal."""
+    monkeypatch.setattr(client_port, "CLIENTS_MAX", 4)
+    monkeypatch.setattr(client_port, "SPARE_CONNECTIONS", 1)
+    port = client_port.ClientPort("a", None)
+    port.serve = pytest.fail  # no caller completes its handshake
+    async with AsyncExitStack() as stack, trio.open_nursery() as tasks:
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        await stack.enter_async_context(listener)
+        for first_bytes in [client_port.PREFIX] * 4 + [b""] * 4:
+            caller = await trio.testing.open_stream_to_socket_listener(listener)
+            await (await stack.enter_async_context(caller)).send_all(first_bytes)
+            tasks.start_soon(port.take, await stack.enter_async_context(await listener.accept()))
+            await trio.testing.wait_all_tasks_blocked()
+        assert len(tasks.child_tasks) <= 5
+        tasks.cancel_scope.cancel()
