@@ -34,6 +34,7 @@ from rumor.core.effects import (
     Left,
     Reachable,
     Reaped,
+    RecordChanged,
     Recovered,
     Restarted,
     Suspected,
@@ -41,6 +42,7 @@ from rumor.core.effects import (
     Updated,
 )
 from rumor.core.messages import Address, Health, Name, UserEvent
+from rumor.core.record_set import RECORDS_BYTES_MAX
 from rumor.errors import (
     AgentClosed,
     ConfigError,
@@ -54,6 +56,7 @@ from rumor.errors import (
     Overloaded,
     ProtocolError,
     QueryInvalid,
+    RecordsTooLarge,
     RumorError,
 )
 from rumor.keyring import Keyring
@@ -67,6 +70,7 @@ from rumor.trio.subscription import Subscription
 from rumor.trio.view import AgentEvent, EventsLost, Member, MembershipEvent
 
 __all__ = [
+    "RECORDS_BYTES_MAX",
     "Address",
     "Agent",
     "AgentClosed",
@@ -102,6 +106,8 @@ __all__ = [
     "Question",
     "Reachable",
     "Reaped",
+    "RecordChanged",
+    "RecordsTooLarge",
     "Recovered",
     "Response",
     "Restarted",

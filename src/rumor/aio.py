@@ -28,7 +28,7 @@ class Question(QuestionProperties[AsyncioCallers]):
     answer = awaited(rumor.Question.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question
+Event: TypeAlias = MembershipEvent | UserEvent | Question | rumor.RecordChanged
 """The items of a subscription."""
 
 
@@ -89,6 +89,8 @@ class Agent(AgentProperties[AsyncioCallers]):
     leave = awaited(rumor.Agent.leave)
     dismiss = awaited(rumor.Agent.dismiss)
     set_meta = awaited(rumor.Agent.set_meta)
+    publish = awaited(rumor.Agent.publish)
+    records = awaited(as_async(rumor.Agent.records))
     broadcast = awaited(rumor.Agent.broadcast)
     distance = awaited(as_async(rumor.Agent.distance))
     coordinate_of = awaited(as_async(rumor.Agent.coordinate_of))

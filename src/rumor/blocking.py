@@ -47,7 +47,7 @@ class Question(QuestionProperties[ThreadCallers]):
     answer = blocking(rumor.Question.answer)
 
 
-Event: TypeAlias = MembershipEvent | UserEvent | Question
+Event: TypeAlias = MembershipEvent | UserEvent | Question | rumor.RecordChanged
 """The items of a subscription."""
 
 
@@ -108,6 +108,8 @@ class Agent(AgentProperties[ThreadCallers]):
     leave = blocking(rumor.Agent.leave)
     dismiss = blocking(rumor.Agent.dismiss)
     set_meta = blocking(rumor.Agent.set_meta)
+    publish = blocking(rumor.Agent.publish)
+    records = blocking(as_async(rumor.Agent.records))
     broadcast = blocking(rumor.Agent.broadcast)
     distance = blocking(as_async(rumor.Agent.distance))
     coordinate_of = blocking(as_async(rumor.Agent.coordinate_of))

@@ -4,6 +4,7 @@ RumorError
 ├── ConfigError            also a ValueError: a setting is out of its range, nothing was started
 ├── JoinFailed             no seed answered; the agent keeps its list and may try again
 ├── MetaTooLarge           also a ValueError: the metadata exceeds its limit, the old stays
+├── RecordsTooLarge        also a ValueError: a record exceeds a limit, nothing was published
 ├── EventTooLarge          also a ValueError: the event exceeds its limits, it was not sent
 ├── QueryInvalid           also a ValueError: a query or answer is too long, or invalid
 ├── KeysIncomplete         not all members carried out a key operation; see `report`
@@ -37,6 +38,10 @@ class JoinFailed(RumorError):
 
 class MetaTooLarge(RumorError, ValueError):
     """The metadata exceeds its limit in bytes. The former metadata stays; shorten the new."""
+
+
+class RecordsTooLarge(RumorError, ValueError):
+    """A key, or all records of a member together, exceed their limit. Nothing was published."""
 
 
 class EventTooLarge(RumorError, ValueError):

@@ -66,7 +66,7 @@ class KnownAgents:
 
     async def run(self) -> None:
         """Follow gossip until cancelled."""
-        async with self._gossip.subscribe() as events:
+        async with self._gossip.subscribe(records=False) as events:
             async for _ in events:
                 self.read()
                 await self.cluster.save()

@@ -50,7 +50,7 @@ class UniqueName:
 
     async def run(self) -> None:
         """Check again whenever gossip reports a conflict; raise `AgentFailed` if this one loses."""
-        async with self.gossip.subscribe() as events:
+        async with self.gossip.subscribe(records=False) as events:
             async for event in events:
                 if isinstance(event, rumor.Conflicted) and event.member.name == self.gossip.name:
                     try:

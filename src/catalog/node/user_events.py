@@ -76,7 +76,7 @@ class UserEvents:
 
     async def run(self) -> None:
         """Receive events until cancelled."""
-        async with self._gossip.subscribe() as news:
+        async with self._gossip.subscribe(records=False) as news:
             async for one in news:
                 if isinstance(one, UserEvent):
                     self._take(one)

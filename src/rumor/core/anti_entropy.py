@@ -18,7 +18,8 @@ compared.
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
 
-User events are compared and completed in the same way, and the Lamport clocks are synchronized.
+User events and published records are completed in the same way, and the Lamport clocks are
+synchronized.
 
 Fingerprints and digests cover living members only. If one side knows that a member has failed or
 left and the other side does not, the other side pushes the member's record and receives the newer
@@ -34,6 +35,7 @@ from zlib import crc32
 
 from attrs import evolve
 
+from rumor.core import records
 from rumor.core.effects import SendReply, SendRequest
 from rumor.core.members import LIVE, Members, record_hash, supersedes
 from rumor.core.messages import (
@@ -61,16 +63,16 @@ from rumor.core.user_events import advance_clock, on_event
 
 
 def fingerprint(
-    members: Iterable[Peer], events: tuple[EventKey, ...] = (), clock: int = 0
+    members: Iterable[Peer], events: tuple[EventKey, ...] = (), clock: int = 0, published: int = 0
 ) -> bytes:
-    """Return 16 bytes that identify the living members' records, the events and the clock."""
+    """Return 16 bytes that identify the member list, events, clock and published records."""
     total = members.hash_sum if isinstance(members, Members) else sum(map(record_hash, members))
-    return blake2b(repr((total, events, clock)).encode(), digest_size=16).digest()
+    return blake2b(repr((total + published, events, clock)).encode(), digest_size=16).digest()
 
 
 def own_fingerprint(state: State) -> bytes:
     """Return the fingerprint of this member; it is computed once after each change."""
-    version = state.members.changes, state.user_events.keys, state.clock
+    version = state.members.changes, state.user_events.keys, state.clock, state.records.hash_sum
     if state.fingerprint is None or state.fingerprint[0] != version:
         state.fingerprint = version, fingerprint(state.members, *version[1:])
     return state.fingerprint[1]
@@ -123,7 +125,9 @@ def answer_comparison(state: State, call: int, request: Compare) -> None:
             for peer in state.members
             if peer.health in LIVE and peer.name not in state.withheld
         ]
-        reply = Digest(tuple(versions), state.user_events.keys, state.clock)
+        reply = Digest(
+            tuple(versions), state.user_events.keys, state.clock, records.versions(state)
+        )
     state.effects.append(SendReply(call, reply))
 
 
@@ -142,10 +146,13 @@ def answer_push(state: State, call: int, push: Push) -> None:
     peers = tuple(_shared_record(state, members.view[name]) for name in names if name in members)
     if push.wanted is None:
         events: tuple[UserEvent | Query, ...] = state.user_events.events
+        deltas, _ = records.compare(state, ())
     else:
+        deltas = records.deltas_after(state, push.records_wanted)
         found = (state.user_events.get(key) or state.queries.get(key) for key in push.missing)
         events = tuple(filter(None, found))
-    state.effects.append(SendReply(call, Push(peers, events=events, clock=state.clock)))
+    reply = Push(peers, events=events, clock=state.clock, records=deltas)
+    state.effects.append(SendReply(call, reply))
 
 
 def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bool:
@@ -153,8 +160,11 @@ def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bo
     if isinstance(reply, Digest) and request.is_comparison:
         give, wanted = compare(state.members, reply.versions, withheld=state.withheld)
         events, missing = state.user_events.compare(reply.events)
-        if give or wanted or events or missing or reply.clock != state.clock:
-            push = Push(tuple(give), tuple(wanted), tuple(events), tuple(missing), state.clock)
+        published = records.compare(state, reply.records)
+        push = Push(
+            tuple(give), tuple(wanted), tuple(events), tuple(missing), state.clock, *published
+        )
+        if push != Push((), clock=reply.clock):
             timer, join = request.timer, request.join
             send_request(state, request.to, request.reader, push, timer=timer, join=join)
             return True
@@ -168,7 +178,8 @@ def first_request(state: State) -> Compare | Push:
     if state.members.others:
         return Compare(own_fingerprint(state))
     events = state.user_events.events
-    return Push((state.members.myself,), wanted=None, events=events, clock=state.clock)
+    deltas, _ = records.compare(state, ())
+    return Push((state.members.myself,), None, events, clock=state.clock, records=deltas)
 
 
 def send_request(
@@ -227,6 +238,14 @@ def request_events(state: State, keys: Iterable[EventKey], name: Name, address: 
     _begin_exchange(state, name, address, Push((), missing=tuple(keys)))
 
 
+def request_records(state: State) -> None:
+    """Request the published records that were announced and have not arrived."""
+    found = records.next_request(state)
+    if found is not None and len(state.pending_requests) < state.config.exchanges_max // 2:
+        name, wanted = found
+        send_request(state, state.members.view[name].address, name, Push((), records_wanted=wanted))
+
+
 def _begin_exchange(state: State, name: Name, address: Address | None, request: Request) -> None:
     """Send a request to a member, unless an exchange is under way."""
     peer = state.members.get(name)
@@ -244,6 +263,7 @@ def _store(state: State, push: Push) -> None:
             on_query(state, event)
         else:
             on_event(state, event)
+    records.on_deltas(state, push.records)
     advance_clock(state, push.clock)
 
 

@@ -93,6 +93,18 @@ class Reject:
     tag: int
 
 
+@frozen
+class RecordChanged:
+    """A record that the member `owner` publishes has a new value.
+
+    ``None`` means that the owner deleted it, or has failed, left or restarted.
+    """
+
+    owner: Name
+    key: str
+    value: bytes | None
+
+
 # --- notifications ----------------------------------------------------------------------------
 
 
@@ -205,5 +217,6 @@ Effect: TypeAlias = (
     | Deliver
     | CollectAnswer
     | Reject
+    | RecordChanged
     | Notification
 )

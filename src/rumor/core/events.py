@@ -82,6 +82,14 @@ class MetaChanged:
 
 
 @frozen
+class PublishRequested:
+    """Set a record of this member, or delete it if `value` is ``None``."""
+
+    key: str
+    value: bytes | None
+
+
+@frozen
 class LeaveRequested:
     """Leave the cluster. Completed with the number of members that acknowledged it."""
 
@@ -146,6 +154,7 @@ Event: TypeAlias = (
     | SeedResolved
     | JoinRequested
     | MetaChanged
+    | PublishRequested
     | LeaveRequested
     | ForceLeaveRequested
     | BroadcastRequested

@@ -15,6 +15,8 @@ from typing import TypeAlias
 
 from attrs import frozen
 
+from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
+
 Name: TypeAlias = str
 """The identity of a member: unique in its cluster, 1 to 128 bytes of UTF-8."""
 
@@ -130,6 +132,13 @@ class Gossip:
     """Carries gossip items only."""
 
 
+@frozen
+class RecordGossip:
+    """Carries changes of published records; missing ones can be requested from `source`."""
+
+    source: Name
+
+
 ANSWER_BYTES_MAX = 768
 """Limit for the answer to a query: it must fit into one datagram, also when it is relayed."""
 
@@ -162,7 +171,9 @@ class QueryRelay:
     answer: QueryAck | QueryAnswer
 
 
-Message: TypeAlias = Ping | PingRequest | Ack | Nack | Gossip | QueryAck | QueryAnswer | QueryRelay
+Message: TypeAlias = (
+    Ping | PingRequest | Ack | Nack | Gossip | RecordGossip | QueryAck | QueryAnswer | QueryRelay
+)
 
 
 # --- gossip items: piggybacked on messages ----------------------------------------------------
@@ -294,7 +305,7 @@ class IHave:
         return self.clock, self.name, self.incarnation, self.sequence
 
 
-GossipItem: TypeAlias = Update | UserEvent | Query | IHave
+GossipItem: TypeAlias = Update | UserEvent | Query | IHave | RecordChange | RecordVersion
 
 
 # --- requests and replies: one of each on a stream --------------------------------------------
@@ -332,6 +343,9 @@ class Push:
     """Keys of the events and queries that are requested."""
     clock: int = 0
     """The sender's Lamport clock. A new query with an older time would be ignored."""
+    records: tuple[RecordDelta, ...] = ()
+    records_wanted: tuple[RecordVersion, ...] = ()
+    """The sender's versions of the published records whose later changes it requests."""
 
 
 @frozen
@@ -376,6 +390,7 @@ class Digest:
     versions: tuple[Version, ...]
     events: tuple[EventKey, ...] = ()
     clock: int = 0
+    records: tuple[RecordVersion, ...] = ()
 
 
 class Refusal(IntEnum):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from enum import IntEnum, auto
+from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 from attrs import define, field, frozen
@@ -37,6 +38,7 @@ from rumor.core.messages import (
     Query,
     UserEvent,
 )
+from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
 from rumor.core.schedule import Schedule
 from rumor.core.suspicion import Suspicion, transmit_limit
 
@@ -64,6 +66,8 @@ class Due(IntEnum):
     JOIN = auto()
     LEAVE = auto()
     QUERY = auto()  # accept no more answers to a query
+    RECORD_BATCH = auto()
+    RECORD_REQUEST = auto()
 
 
 Timer: TypeAlias = tuple[Due, Name | int]
@@ -131,6 +135,32 @@ class OpenQuery:
     answered: dict[Name, None] = field(factory=dict)
 
 
+@frozen
+class Missing:
+    """A version of published records that is requested from `source` unless it arrives by `due`."""
+
+    version: RecordVersion
+    source: Name
+    due: float
+
+
+@define
+class Records:
+    """The state of :mod:`rumor.core.records`; all tables are by the name of the owner."""
+
+    sets: dict[Name, RecordSet] = field(factory=dict)
+    hash_sum: int = 0
+    """The sum of the hashes of the versions in `sets`."""
+    floors: dict[Name, dict[int, int]] = field(factory=dict)
+    """The versions of the copies that were dropped, by run ID."""
+    missing: dict[Name, Missing] = field(factory=dict)
+    outbox: dict[tuple[Name, int], RecordChange | RecordVersion] = field(factory=dict)
+    next_batch: float = -inf
+    """The earliest time at which `outbox` may be sent."""
+    announced: Backlog[Name] = field(factory=Backlog)
+    """Versions to be piggybacked on pings and acks."""
+
+
 @define
 class Counts:
     """Counters since the start, for :class:`rumor.core.swim.Statistics`."""
@@ -149,6 +179,9 @@ REPEAT_AFTER = 0.25
 SENT_TO_SUCCESSOR = frozenset({Priority.JOIN, Priority.EVENT})
 """Items that are also sent to the successor in the ring of names. A member that misses a death or a
 refutation is corrected by others when it acts on old information; one that misses these is not."""
+
+ANNOUNCEMENTS = 6
+"""The number of pings and acks that carry a new version of published records."""
 
 LEAP_MAX = 1 << 32
 """Clocks and incarnations that are farther ahead than this are refused: no correct member counts so
@@ -179,6 +212,7 @@ class State:
     """Gossip items to be sent: updates by member name, user events and queries by key."""
     ihaves: Backlog[EventKey] = field(factory=Backlog)
     """Keys of events that are no longer sent; see :mod:`rumor.core.lazy_push`."""
+    records: Records = field(factory=Records)
     user_events: History[UserEvent] = field(factory=History)
     queries: History[Query] = field(factory=History)
     open_queries: dict[int, OpenQuery] = field(factory=dict)
@@ -218,9 +252,8 @@ class State:
     """Members that are suspected or dead in this list only; see :mod:`rumor.core.isolation`."""
     compare_next: bool = False
     """True if the next ping shall carry the fingerprint of the member list."""
-    fingerprint: tuple[tuple[int, tuple[EventKey, ...], int], bytes] | None = None
-    """The latest fingerprint, with what it was computed from: the number of changes of the member
-    list, the keys of the events, and the clock."""
+    fingerprint: tuple[object, bytes] | None = None
+    """The latest fingerprint, after the values that it was computed from."""
     counts: Counts = field(factory=Counts)
     effects: list[Effect] = field(factory=list)
     outbox: list[tuple[Address, Message, Name]] = field(factory=list)
@@ -238,6 +271,11 @@ class State:
     def has_left(self) -> bool:
         """True if this member has left the cluster."""
         return self.pending_leave is not None
+
+    @property
+    def datagram_room(self) -> int:
+        """The bytes of a datagram that its message and its gossip items may take."""
+        return self.config.datagram_bytes_max - ENVELOPE_BYTES_MAX - self.overhead
 
     def next_sequence(self) -> int:
         """Return a new number for a ping, request, event or query."""
@@ -311,12 +349,12 @@ class State:
 
     def _pack(self) -> None:
         """Encode the datagrams of this step, and fill them with gossip items."""
-        backlog = self.backlog
+        backlog, announced = self.backlog, self.records.announced
         limit = 0  # stays 0 at rest, when there is nothing to piggyback
-        if backlog or self.ihaves:
+        if backlog or self.ihaves or announced:
             size = max(self.members.size, MEMBERS_MIN)
             limit = transmit_limit(self.config.transmit_multiplier, size)
-        space = self.config.datagram_bytes_max - ENVELOPE_BYTES_MAX - self.overhead
+        space = self.datagram_room
         for to, message, reader in self.outbox:
             data = self.encode(message)
             room = space - len(data)
@@ -326,6 +364,7 @@ class State:
                 gossip = (*first, *(item for item in items if item not in first))
             if limit and isinstance(message, Ping | Ack):
                 gossip += self.ihaves.draw(room - sum(map(len, gossip)), limit)
+                gossip += announced.draw(room - sum(map(len, gossip)), ANNOUNCEMENTS)
             if gossip or not isinstance(message, Gossip):
                 self.effects.append(Send(to, reader, message, data, gossip))
         self.outbox.clear()
@@ -334,6 +373,7 @@ class State:
                 self.ihaves.put(key, self.encode(IHave(*key)))
         backlog.finished.clear()
         self.ihaves.finished.clear()
+        announced.finished.clear()
 
     def _first_items(self, reader: Name, room: int) -> tuple[bytes, ...]:
         """Return the items that a datagram to `reader` must begin with, if there is room.

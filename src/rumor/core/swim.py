@@ -30,6 +30,7 @@ from rumor.core import (
     probe,
     queries,
     reachability,
+    records,
     updates,
     user_events,
 )
@@ -43,6 +44,7 @@ from rumor.core.events import (
     JoinRequested,
     LeaveRequested,
     MetaChanged,
+    PublishRequested,
     QueryAnswered,
     QueryCancelled,
     QueryRequested,
@@ -79,6 +81,7 @@ from rumor.core.messages import (
     QueryAck,
     QueryAnswer,
     QueryRelay,
+    RecordGossip,
     Reply,
     Request,
     StreamAck,
@@ -86,6 +89,7 @@ from rumor.core.messages import (
     Suspect,
     UserEvent,
 )
+from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
 from rumor.core.state import Due, State, Timer
 
 if TYPE_CHECKING:
@@ -202,6 +206,11 @@ class Swim:
         return self._state.members.view
 
     @property
+    def records(self) -> Mapping[Name, RecordSet]:
+        """A live view of the records that the living members publish; do not change it."""
+        return self._state.records.sets
+
+    @property
     def changes(self) -> int:
         """The number of changes of the member list."""
         return self._state.members.changes
@@ -263,7 +272,7 @@ def _on_event(state: State, event: Event) -> None:
             source, message, items = event.source, event.message, event.items
             isolation.on_message(state)
             if items:  # before the message, so that the answer reflects them
-                _on_items(state, items)
+                _on_items(state, message, items)
             _on_message(state, source, message)
             if items:
                 lazy_push.on_ihaves(state, source, message, items)
@@ -281,6 +290,8 @@ def _on_event(state: State, event: Event) -> None:
             join.on_join_requested(state, tag, seeds)
         case MetaChanged(meta):
             updates.set_meta(state, meta)
+        case PublishRequested(key, value):
+            records.publish(state, key, value)
         case BroadcastRequested(tag, name, payload):
             user_events.broadcast(state, tag, name, payload)
         case QueryRequested():
@@ -297,9 +308,13 @@ def _on_event(state: State, event: Event) -> None:
             assert_never(event)
 
 
-def _on_items(state: State, items: Iterable[GossipItem]) -> None:
+def _on_items(state: State, message: Message, items: Iterable[GossipItem]) -> None:
     for item in items:
         match item:
+            case RecordChange() | RecordVersion():
+                if isinstance(message, RecordGossip | Ping | Ack):
+                    lazy = not isinstance(message, RecordGossip)
+                    records.on_item(state, item, message.source, lazy=lazy)
             case Suspect() | Alive() | Dead() | Leave():
                 updates.on_update(state, item)
             case UserEvent():
@@ -319,7 +334,7 @@ def _on_message(state: State, source: Address, message: Message) -> None:
         case Ack():
             probe.on_ack(state, message)
             leave.on_leave_ack(state, message)
-        case Gossip():
+        case Gossip() | RecordGossip():
             pass
         case PingRequest():
             probe.on_ping_request(state, source, message)
@@ -368,6 +383,10 @@ def _on_timer(state: State, timer: Timer) -> None:
             updates.on_suspicion_expired(state, name)
         case (Due.GOSSIP, _):
             state.gossip_round()
+        case (Due.RECORD_BATCH, _):
+            records.send_batch(state)
+        case (Due.RECORD_REQUEST, _):
+            anti_entropy.request_records(state)
         case (Due.COMPARE, _):
             anti_entropy.compare_soon(state)
         case (Due.RECONNECT, _):

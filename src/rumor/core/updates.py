@@ -16,7 +16,7 @@ from typing import assert_never
 
 from attrs import evolve
 
-from rumor.core import conflicts
+from rumor.core import conflicts, records
 from rumor.core.broadcasts import Priority
 from rumor.core.effects import (
     Failed,
@@ -119,6 +119,7 @@ def replace_record(state: State, peer: Peer, *, spread: bool = True) -> None:
         if peer.health is not Health.ALIVE:
             state.withheld[name] = None
     _notify(state, held, peer)
+    records.on_member(state, held, peer)
 
 
 def _reconnect_soon(state: State) -> None:
@@ -145,6 +146,7 @@ def reap(state: State, name: Name) -> None:
     state.conflicts.pop(name, None)
     state.rivals.pop(name, None)
     state.coordinates.pop(name, None)
+    state.records.floors.pop(name, None)
     state.vivaldi.forget(name)
     state.effects.append(Reaped(peer))
 

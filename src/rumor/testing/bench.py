@@ -17,6 +17,7 @@ from rumor.core.effects import (
     Deliver,
     Effect,
     Notification,
+    RecordChanged,
     Reject,
     ResolveSeeds,
     Send,
@@ -53,6 +54,7 @@ OTHER_EFFECTS = (
     Deliver,
     CollectAnswer,
     Reject,
+    RecordChanged,
 )
 """The effects that are no notifications."""
 

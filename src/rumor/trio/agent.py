@@ -1,120 +1,49 @@
-"""The agent: one member of a cluster, running under trio.
-
-The agent passes events to the core and carries out its effects; the rules are in :mod:`rumor.core`.
-The agent has one rule of its own: it takes all datagrams that have arrived before a timer fires. So
-a process that was stopped handles the answers that waited for it first.
-"""
+"""The agent: the methods with which users read and change one member of a cluster."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from itertools import count
+from contextlib import asynccontextmanager
 from types import MappingProxyType
 
 import trio
 
-from rumor.config import Config
 from rumor.core.effects import (
-    CollectAnswer,
-    Completed,
-    Deliver,
-    Effect,
-    Reject,
-    ResolveSeeds,
-    Send,
-    SendReply,
-    SendRequest,
+    RecordChanged,
 )
 from rumor.core.events import (
     BroadcastRequested,
-    Event,
     ForceLeaveRequested,
     JoinRequested,
     LeaveRequested,
     MetaChanged,
-    QueryAnswered,
-    QueryCancelled,
-    QueryRequested,
-    ReplyReceived,
-    RequestFailed,
-    RequestReceived,
+    PublishRequested,
     SeedResolved,
 )
-from rumor.core.members import LIVE
-from rumor.core.messages import Address, Coordinate, Health, Name, Query, Reply, Request, UserEvent
-from rumor.core.swim import Swim
+from rumor.core.messages import Address, Coordinate, Name
+from rumor.core.record_set import RECORDS_BYTES_MAX, record_size
 from rumor.errors import (
-    AgentClosed,
     ConfigError,
     EventTooLarge,
     NotFailed,
     Overloaded,
     ProtocolError,
     QueryInvalid,
+    RecordsTooLarge,
 )
-from rumor.keyring import Keyring
 from rumor.seeds import Seed, check_seed
-from rumor.trio.alarm import Alarm
-from rumor.trio.datagrams import DatagramTransport
-from rumor.trio.keys import KEYS_QUERY, KEYS_RELAYS, RESERVED, ClusterKeys
-from rumor.trio.pending_call import PendingCall
-from rumor.trio.polls import Poll, Question, query_requested
-from rumor.trio.seed_list import SeedList
-from rumor.trio.snapshot_writer import SnapshotWriter
+from rumor.trio.driver import Driver
+from rumor.trio.keys import RESERVED, ClusterKeys
+from rumor.trio.polls import Poll, query_requested
 from rumor.trio.statistics import AgentStatistics
-from rumor.trio.stream_transport import StreamTransport
-from rumor.trio.subscription import Publisher, Subscription
+from rumor.trio.subscription import Subscription
 from rumor.trio.view import AgentEvent, Member, initial_events, member_of
 from rumor.wire.codec import encode_meta
-from rumor.wire.fields import check_event_name, check_payload
-
-CONFLICT_INTERVALS = 3
-"""A conflict is over if it was not reported again for so many intervals."""
+from rumor.wire.fields import check_event_name, check_payload, check_record_key
 
 
-class Agent:
+class Agent(Driver):
     """A running member; made by :func:`~rumor.open_agent`."""
-
-    def __init__(
-        self,
-        swim: Swim,
-        datagrams: DatagramTransport,
-        config: Config,
-        nursery: trio.Nursery,
-        *,
-        keyring: Keyring | None = None,
-        snapshot: SnapshotWriter | None = None,
-    ) -> None:
-        (self._me,) = swim.members.values()
-        self._swim = swim
-        self._datagrams = datagrams
-        self._port = datagrams.port
-        self._streams = StreamTransport(datagrams, config, self._answer)
-        self._seeds = SeedList(config.seeds_max)
-        self._snapshot = snapshot
-        self._config = config
-        self._nursery = nursery
-        self._alarm = Alarm(swim.deadline)
-        self._clock = trio.lowlevel.current_clock()
-        self._deferred: list[Event] = []
-        self._numbers = count(1)
-        self._calls: dict[int, PendingCall] = {}
-        self._publisher = Publisher(
-            self._me.name,
-            config.subscriber_events_max,
-            CONFLICT_INTERVALS * config.conflict_interval,
-        )
-        self._polls: dict[int, Poll] = {}
-        self._keys = None if keyring is None else ClusterKeys(keyring, self._ask_keys, self.living)
-        self._replies: dict[int, Reply] = {}
-        self._members: tuple[int, Mapping[Name, Member]] = (-1, {})
-        self._closed = False
-
-    @property
-    def name(self) -> Name:
-        """The name of this member."""
-        return self._me.name
 
     @property
     def address(self) -> Address:
@@ -130,10 +59,6 @@ class Agent:
             members = MappingProxyType({name: member_of(peer) for name, peer in peers})
             self._members = self._swim.changes, members
         return members
-
-    def living(self) -> list[Name]:
-        """Return the names of the alive and suspected members, this one included."""
-        return [peer.name for peer in self._swim.members.values() if peer.health in LIVE]
 
     def distance(self, name: Name) -> float | None:
         """Return the round trip time to a member, in seconds: the median of the last few pings.
@@ -220,6 +145,47 @@ class Agent:
         self._step(MetaChanged(encode_meta(meta)))
         await trio.lowlevel.checkpoint()
 
+    async def publish(self, key: str, value: bytes | None) -> None:
+        """Set a record of this member, or delete it if `value` is ``None``.
+
+        It returns at once, and gossip spreads the change. All members drop the record when this
+        one fails, leaves or restarts.
+
+        Raises :class:`~rumor.errors.RecordsTooLarge` unless the key takes 1 to 512 bytes, and all
+        keys and values of this member, with 16 bytes for each, fit into ``RECORDS_BYTES_MAX``.
+        """
+        self._check_open()
+        if value is not None and type(value) is not bytes:
+            raise TypeError(f"the value must be bytes or None, not {value!r:.50}")
+        try:
+            check_record_key(key)
+        except ProtocolError as error:
+            raise RecordsTooLarge(f"{error}; nothing was published") from error
+        mine = self._swim.records.get(self.name)
+        size = record_size(key, value) if mine is None else mine.size_with(key, value)
+        if size > RECORDS_BYTES_MAX:
+            raise RecordsTooLarge(
+                f"the records of {self.name} would take {size} bytes, and the limit is "
+                f"{RECORDS_BYTES_MAX}; nothing was published: shorten or delete some"
+            )
+        self._step(PublishRequested(key, value))
+        await trio.lowlevel.checkpoint()
+
+    def records(
+        self, prefix: str = "", *, owner: Name | None = None
+    ) -> dict[Name, dict[str, bytes]]:
+        """Return the records of all living members, or of `owner`, as ``{owner: {key: value}}``.
+
+        Only keys that start with `prefix` are included, and only members that have such keys.
+        """
+        sets = self._swim.records
+        found: dict[Name, dict[str, bytes]] = {}
+        for name in sets if owner is None else sets.keys() & {owner}:
+            for key, (_, value) in sets[name].entries.items():
+                if key.startswith(prefix):
+                    found.setdefault(name, {})[key] = value
+        return found
+
     async def broadcast(self, name: str, payload: bytes = b"") -> None:
         """Send a user event to all members. Each subscription gets it once, also at this member.
 
@@ -281,26 +247,12 @@ class Agent:
             yield poll
 
     @asynccontextmanager
-    async def _poll(self, event: QueryRequested) -> AsyncIterator[Poll]:
-        self._check_open()
-        number = event.tag
-        poll = self._polls[number] = Poll()
-        try:
-            self._step(event)
-            if poll.is_rejected:
-                raise Overloaded("too many queries or events are under way; this one was not sent")
-            yield poll
-        finally:
-            if not self._closed:
-                self._step(QueryCancelled(number))
-            del self._polls[number]
+    async def subscribe(self, *, records: bool = True) -> AsyncIterator[Subscription]:
+        """Subscribe to changes of the membership and of records, to user events and to queries.
 
-    @asynccontextmanager
-    async def subscribe(self) -> AsyncIterator[Subscription]:
-        """Subscribe to changes of the membership, user events and queries.
-
-        The subscription begins with the present members, conflicts and the user events that are
-        remembered, also those from before this agent joined.
+        The subscription begins with the present members, conflicts, records and the user events
+        that are remembered, also those from before this agent joined. With ``records=False`` it
+        has no :class:`~rumor.RecordChanged` events.
         """
         self._check_open(left_is_fine=True)
         first: list[AgentEvent] = [
@@ -308,7 +260,9 @@ class Agent:
             *self._publisher.conflicts.values(),
             *self._swim.user_events,
         ]
-        async with self._publisher.subscribe(first) as subscription:
+        for owner, found in self.records().items() if records else ():
+            first += [RecordChanged(owner, key, value) for key, value in found.items()]
+        async with self._publisher.subscribe(first, records=records) as subscription:
             yield subscription
 
     @property
@@ -328,112 +282,3 @@ class Agent:
     def statistics(self) -> AgentStatistics:
         """Return numbers of members, work and traffic."""
         return self._datagrams.traffic.statistics(self._swim.statistics())
-
-    # --- the loop ------------------------------------------------------------------------------
-
-    async def run(self) -> None:
-        """Handle datagrams and timers until cancelled."""
-        if self._snapshot is not None:
-            self._nursery.start_soon(self._snapshot.run)
-        self._nursery.start_soon(trio.serve_listeners, self._streams.serve, [self._port.listener])
-        self._nursery.start_soon(self._alarm.run, self._step)
-        while True:
-            await self._port.wait_readable()
-            self._step()
-
-    def close(self) -> None:
-        """End all subscriptions, calls and polls."""
-        self._closed = True
-        for call in self._calls.values():
-            call.complete(None)
-        self._publisher.close()
-        for poll in self._polls.values():
-            poll.close()
-
-    def _step(self, *events: Event) -> None:
-        """Pass the datagrams that have arrived and these events to the core."""
-        now = self._clock.current_time()
-        is_urgent = bool(events) or now >= self._alarm.deadline
-        received = self._datagrams.receive(self._config.inbox_max, drain=is_urgent)
-        for effect in self._swim.step((*received, *events), now=now):
-            self._perform(effect)
-        if self._deferred:
-            deferred, self._deferred = self._deferred, []
-            self._step(*deferred)
-        self._alarm.set(self._swim.deadline)
-
-    def _begin(self, event: Event, number: int) -> PendingCall:
-        call = self._calls[number] = PendingCall()
-        self._step(event)
-        return call
-
-    async def _wait(self, call: PendingCall, number: int) -> int:
-        try:
-            return await call.wait()
-        finally:
-            del self._calls[number]
-
-    def _perform(self, effect: Effect) -> None:
-        match effect:
-            case Send():
-                self._datagrams.send(effect)
-            case SendRequest():
-                self._nursery.start_soon(self._request, effect)
-            case SendReply(number, reply):
-                self._replies[number] = reply
-            case ResolveSeeds():
-                for checksum in self._seeds.idle():
-                    self._nursery.start_soon(self._resolve, None, checksum)
-            case Deliver(event):
-                self._deliver(event)
-            case CollectAnswer(tag, source, payload):
-                self._polls[tag].put_nowait(source, payload)
-            case Reject(tag):
-                self._polls[tag].reject()
-            case Completed(tag, answered):
-                if (call := self._calls.get(tag)) is not None:
-                    call.complete(answered)
-                elif (poll := self._polls.get(tag)) is not None:
-                    poll.close()
-            case _:
-                if self._snapshot is not None:
-                    self._snapshot.note(effect.member.name)
-                self._publisher.notify(effect)
-
-    def _deliver(self, event: UserEvent | Query) -> None:
-        """Answer queries to the agent itself; pass everything else to the user."""
-        if isinstance(event, UserEvent):
-            self._publisher.publish(event)
-        elif not event.name.startswith(RESERVED):
-            self._publisher.publish(Question(event, self._reply))
-        elif self._keys is not None and event.name == KEYS_QUERY:
-            self._deferred.append(QueryAnswered(event, self._keys.obey(event)))
-
-    def _ask_keys(self, payload: bytes, names: Sequence[Name]) -> AbstractAsyncContextManager[Poll]:
-        number, me = next(self._numbers), self._swim.members[self.name]
-        event = query_requested(number, me, KEYS_QUERY, payload, names=names, relays=KEYS_RELAYS)
-        return self._poll(event)
-
-    def _reply(self, query: Query, payload: bytes) -> None:
-        self._check_open(left_is_fine=True)
-        self._step(QueryAnswered(query, payload))
-
-    # --- the network ---------------------------------------------------------------------------
-
-    async def _resolve(self, tag: int | None, checksum: int) -> None:
-        self._step(await self._seeds.resolve(tag, checksum))
-
-    async def _request(self, request: SendRequest) -> None:
-        reply, ticket = await self._streams.send(request), request.ticket
-        self._step(RequestFailed(ticket) if reply is None else ReplyReceived(ticket, reply))
-
-    def _answer(self, request: Request) -> Reply:
-        number = next(self._numbers)
-        self._step(RequestReceived(number, request))
-        return self._replies.pop(number)
-
-    def _check_open(self, *, left_is_fine: bool = False) -> None:
-        if self._closed:
-            raise AgentClosed(f"{self.name} is closed; nothing was done, open a new agent")
-        if not left_is_fine and self._swim.members[self.name].health is Health.LEFT:
-            raise AgentClosed(f"{self.name} has left; nothing was done, open a new agent")

@@ -13,7 +13,8 @@ from attrs import frozen
 from rumor.core.events import QueryRequested
 from rumor.core.messages import Name, Peer, Query
 from rumor.errors import ProtocolError, QueryInvalid
-from rumor.wire.fields import NATURAL_MAX, check_answer, encoded_fields, gossip_item
+from rumor.wire.encoding import encoded_fields
+from rumor.wire.fields import NATURAL_MAX, check_answer, gossip_item
 
 TIMEOUT_MAX = 3_600.0
 """Limit for the timeout of a query, in seconds."""

@@ -13,7 +13,7 @@ from attrs import define, field
 
 from quorumkit.addresses import format_address
 from quorumkit.event_log import log_event
-from rumor.core.effects import Conflicted, Failed, Left, Notification, Reaped
+from rumor.core.effects import Conflicted, Failed, Left, Notification, Reaped, RecordChanged
 from rumor.core.messages import Name
 from rumor.trio.view import AgentEvent, EventsLost, Member, event_of
 
@@ -74,7 +74,8 @@ class Publisher:
     events_max: int
     conflict_time: float
     """Seconds after which a conflict is over that was not reported again."""
-    _subscriptions: list[Subscription] = field(factory=list)
+    _subscriptions: dict[Subscription, bool] = field(factory=dict)
+    """True for those that receive changes of records."""
     _conflicts: dict[Name, tuple[float, Conflicted[Member]]] = field(factory=dict)
 
     @property
@@ -84,14 +85,16 @@ class Publisher:
         return {name: event for name, (at, event) in self._conflicts.items() if at > since}
 
     @asynccontextmanager
-    async def subscribe(self, first: Iterable[AgentEvent]) -> AsyncIterator[Subscription]:
+    async def subscribe(
+        self, first: Iterable[AgentEvent], *, records: bool
+    ) -> AsyncIterator[Subscription]:
         """Open a subscription that begins with these events."""
         subscription = Subscription(first, self.events_max)
-        self._subscriptions.append(subscription)
+        self._subscriptions[subscription] = records
         try:
             yield subscription
         finally:
-            self._subscriptions.remove(subscription)
+            del self._subscriptions[subscription]
 
     def notify(self, notification: Notification) -> None:
         """Log a notification and pass it on."""
@@ -113,8 +116,9 @@ class Publisher:
 
     def publish(self, event: AgentEvent) -> None:
         """Pass an event to all subscribers."""
-        for subscription in self._subscriptions:
-            subscription.put_nowait(event)
+        for subscription, records in self._subscriptions.items():
+            if records or not isinstance(event, RecordChanged):
+                subscription.put_nowait(event)
 
     def close(self) -> None:
         """End all subscriptions."""

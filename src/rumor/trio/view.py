@@ -16,6 +16,7 @@ from rumor.core.effects import (
     Notification,
     Reachable,
     Reaped,
+    RecordChanged,
     Recovered,
     Restarted,
     Suspected,
@@ -66,7 +67,7 @@ MembershipEvent: TypeAlias = (
     | EventsLost
 )
 
-AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question
+AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 """The items of a subscription."""
 
 

@@ -35,6 +35,7 @@ from quorumkit.strict_cbor import STRICT
 from rumor.core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
 from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
 from rumor.wire.compression import compress, decompress
+from rumor.wire.encoding import encoded_fields
 from rumor.wire.fields import (
     MESSAGES,
     REPLIES,
@@ -42,7 +43,6 @@ from rumor.wire.fields import (
     as_list,
     build,
     each,
-    encoded_fields,
     gossip_item,
 )
 

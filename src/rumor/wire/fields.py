@@ -8,16 +8,12 @@ coerced: the text ``"5"`` is not a number, and neither is ``True``.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from enum import IntEnum
+from collections.abc import Callable
 from functools import lru_cache
 from ipaddress import ip_address
 from math import isfinite
-from operator import attrgetter, call
-from types import NoneType
+from operator import call
 from typing import Any, Final, TypeAlias, TypeVar
-
-import attrs
 
 from rumor.core.messages import (
     ANSWER_BYTES_MAX,
@@ -42,7 +38,6 @@ from rumor.core.messages import (
     IHave,
     Join,
     Leave,
-    Message,
     Nack,
     Name,
     Peer,
@@ -53,16 +48,22 @@ from rumor.core.messages import (
     QueryAck,
     QueryAnswer,
     QueryRelay,
+    RecordGossip,
     Refusal,
     Refused,
-    Reply,
-    Request,
     Same,
     StreamAck,
     StreamPing,
     Suspect,
     UserEvent,
     Version,
+)
+from rumor.core.record_set import (
+    KEY_BYTES_MAX,
+    RECORDS_BYTES_MAX,
+    RecordChange,
+    RecordDelta,
+    RecordVersion,
 )
 from rumor.errors import ProtocolError
 
@@ -281,6 +282,30 @@ def _refusal(value: Any) -> Refusal:
     return Refusal(value)
 
 
+def check_record_key(value: Any) -> str:
+    """Return the key of a published record, or raise :class:`~rumor.errors.ProtocolError`."""
+    if type(value) is not str or not 1 <= len(value.encode()) <= KEY_BYTES_MAX:
+        raise ProtocolError(f"expected a text of 1 to {KEY_BYTES_MAX} bytes as the key")
+    return value
+
+
+def _record_value(value: Any) -> bytes | None:
+    if value is not None and (type(value) is not bytes or len(value) > RECORDS_BYTES_MAX):
+        raise ProtocolError(f"expected a value of at most {RECORDS_BYTES_MAX} bytes")
+    return value
+
+
+def _record_entry(value: Any) -> tuple[str, int, bytes | None]:
+    key, version, data = as_list(value, 3)
+    return check_record_key(key), check_natural(version), _record_value(data)
+
+
+_STAMP: Final = (check_name, check_natural, check_natural)
+_RECORD_VERSIONS: Final[Table] = {8: (RecordVersion, _STAMP)}
+_RECORD_DELTAS: Final[Table] = {9: (RecordDelta, (*_STAMP, check_natural, each(_record_entry)))}
+_record_versions: Final = each(lambda value: build(_RECORD_VERSIONS, value))
+_record_deltas: Final = each(lambda value: build(_RECORD_DELTAS, value))
+
 _EVENT: Final = (
     check_natural,
     check_name,
@@ -298,7 +323,15 @@ _PEER: Final = (
     _accuser,
     check_natural,
 )
-_PUSH: Final = (each(_peer), _wanted, each(_event_or_query), each(_event_key), check_natural)
+_PUSH: Final = (
+    each(_peer),
+    _wanted,
+    each(_event_or_query),
+    each(_event_key),
+    check_natural,
+    _record_deltas,
+    _record_versions,
+)
 
 _QUERY: Final = (
     *_EVENT,
@@ -322,6 +355,7 @@ MESSAGES: Final[Table] = {
     4: (Gossip, ()),
     **_ANSWERS,
     7: (QueryRelay, (check_name, _answer)),
+    8: (RecordGossip, (check_name,)),
 }
 GOSSIP_ITEMS: Final[Table] = {
     0: (Alive, (check_name, check_address, check_natural, _meta, check_natural)),
@@ -331,6 +365,8 @@ GOSSIP_ITEMS: Final[Table] = {
     4: (UserEvent, _EVENT),
     5: (Query, _QUERY),
     6: (IHave, (check_natural, check_name, check_natural, check_natural)),
+    7: (RecordChange, (*_STAMP, check_record_key, _record_value)),
+    **_RECORD_VERSIONS,
 }
 _EXCHANGES: Final[Table] = {
     0: (Compare, (_fingerprint,)),
@@ -344,13 +380,13 @@ REQUESTS: Final[Table] = {
 REPLIES: Final[Table] = {
     0: (Same, ()),
     1: (Push, _PUSH),
-    2: (Digest, (each(_version), each(_event_key), check_natural)),
+    2: (Digest, (each(_version), each(_event_key), check_natural, _record_versions)),
     3: (StreamAck, (check_name,)),
     4: (Refused, (_refusal,)),
 }
 KINDS: Final[dict[type[Any], int]] = {
     cls: kind
-    for table in (MESSAGES, GOSSIP_ITEMS, REQUESTS, REPLIES)
+    for table in (MESSAGES, GOSSIP_ITEMS, REQUESTS, REPLIES, _RECORD_DELTAS)
     for kind, (cls, _) in table.items()
 }
 
@@ -367,40 +403,3 @@ def build(table: Table, value: Any) -> Any:
 
 def _make(cls: type[Any], checks: tuple[Check, ...], values: Any) -> Any:
     return cls(*map(call, checks, as_list(values, len(checks))))
-
-
-def encoded_fields(item: GossipItem | Message | Request | Reply) -> list[Any]:
-    """Return the list that represents an item in CBOR: its kind and its fields."""
-    cls = type(item)
-    values = _GETTERS[cls](item)
-    if cls not in _PLAIN and not (type(item) is Ack and item.coordinate is None):
-        values = map(_encodable, values)
-    return [KINDS[cls], *values]
-
-
-def _getter(cls: type[Any]) -> Callable[[Any], Iterable[Any]]:
-    """Return a function that returns the values of all fields."""
-    names = [attribute.name for attribute in attrs.fields(cls)]
-    if len(names) > 1:
-        return attrgetter(*names)
-    return lambda item: [getattr(item, name) for name in names]
-
-
-_GETTERS: Final = {cls: _getter(cls) for cls in (*KINDS, Peer, Version)}
-_PLAIN: Final = frozenset({Ping, Nack, Gossip, Suspect, Dead, Leave, UserEvent, IHave})
-"""Classes whose fields CBOR can represent as they are. They are encoded most often."""
-
-
-def _encodable(value: Any) -> Any:
-    """Return the representation of a field in CBOR: lists, numbers, texts, bytes and null."""
-    if type(value) in (int, str, bytes, bool, NoneType):
-        return value
-    if isinstance(value, tuple):
-        return [_encodable(item) for item in value]
-    if isinstance(value, IntEnum):
-        return int(value)
-    if isinstance(value, Coordinate):
-        return COORDINATE.pack(*value.vector, value.error, value.adjustment, value.height)
-    if isinstance(value, Peer | Version):
-        return [_encodable(part) for part in _GETTERS[type(value)](value)]
-    return encoded_fields(value)

@@ -13,7 +13,7 @@ from pathlib import Path
 from time import monotonic, process_time
 from typing import Any
 
-from tests.simulation.gossip.chaos import run
+from tests.simulation.gossip import chaos, record_chaos
 from tests.simulation.gossip.report import Report
 from tests.simulation.gossip.runs import Kept
 from tests.simulation.gossip.scenarios import SCENARIOS
@@ -36,6 +36,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--nodes", type=int, help="members; drawn by each seed if not given")
     parser.add_argument("--processes", type=int, help="share a scenario's runs")
     parser.add_argument("--keep", type=Path, help="a file for a scenario's runs, to go on later")
+    parser.add_argument("--records", action="store_true", help="let members publish records")
     parser.add_argument("--trace", action="store_true", help="print what happened")
     parser.add_argument("--json", action="store_true", help="one object instead of text")
     options = parser.parse_args(arguments)
@@ -66,6 +67,7 @@ def _measure(options: argparse.Namespace) -> int:
 
 
 def _sweep(options: argparse.Namespace) -> int:
+    run = record_chaos.run if options.records else chaos.run
     report, start = Report(), monotonic()
     seeds = options.seeds if options.seeds is not None else 20
     for seed in range(options.first, options.first + seeds):

@@ -226,6 +226,7 @@ class Chaos:
         self.is_calm = True
         took = self._await("Convergence", self._difference, within=SETTLING_MAX)
         self.report.settling.append(took)
+        self._lists_are_equal()
         self.world.run(AFTERMATH * self.period)
         self._await("Convergence", self._difference, within=SETTLING_MAX)
         self._rest()
@@ -233,6 +234,9 @@ class Chaos:
         self._farewell()
         self._completeness()
         self._forgetting()
+
+    def _lists_are_equal(self) -> None:
+        """Let a subclass check what must follow as soon as the member lists have converged."""
 
     def _await(self, promise: str, lacks: Callable[[], str], *, within: float) -> float:
         """Let time pass until nothing is lacking; return the periods that it took."""

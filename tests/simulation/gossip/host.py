@@ -45,6 +45,8 @@ class Host:
     """True if the member was asked to leave since it started."""
     lateness: tuple[float, float] = (0.0, 0.0)
     """A starved process reads what comes this many seconds late: least and most."""
+    rate: float = 1.0
+    """The speed of its clock; it may change only between two lives."""
     wake: float = inf
     """When the next alarm that counts will ring."""
     spins: int = 0

@@ -48,6 +48,7 @@ from rumor.core.effects import (
     Notification,
     Reachable,
     Reaped,
+    RecordChanged,
     Recovered,
     Reject,
     ResolveSeeds,
@@ -304,7 +305,17 @@ def _names(event: Event) -> Iterable[Name]:
             return ()
 
 
-_ORDERS = (Send, SendRequest, SendReply, ResolveSeeds, Completed, Deliver, CollectAnswer, Reject)
+_ORDERS = (
+    Send,
+    SendRequest,
+    SendReply,
+    ResolveSeeds,
+    Completed,
+    Deliver,
+    CollectAnswer,
+    Reject,
+    RecordChanged,
+)
 
 
 def _brief(peer: Peer) -> str:

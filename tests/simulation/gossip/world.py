@@ -28,6 +28,7 @@ from rumor.core.effects import (
     Deliver,
     Effect,
     Notification,
+    RecordChanged,
     Reject,
     ResolveSeeds,
     Send,
@@ -56,6 +57,7 @@ from tests.simulation.gossip.dns import Dns
 from tests.simulation.gossip.host import Host, Mode
 from tests.simulation.gossip.invariants import Invariants, Violation
 from tests.simulation.gossip.network import Network
+from tests.simulation.gossip.record_invariants import RecordInvariants
 from tests.simulation.gossip.streams import Streams
 from tests.simulation.gossip.trace import Trace
 
@@ -109,6 +111,9 @@ class World:
         self.hosts: dict[Name, Host] = {}
         self.observer = Invariants(self.config)
         self.deliveries = Deliveries()
+        self.records: RecordInvariants | None = None
+        self.drift = 0.0
+        """The largest relative error of the clock of a process that starts."""
         self.recent: deque[tuple[Name, Name, bytes]] = deque(maxlen=64)
         """The latest datagrams, each with its sender and its reader."""
         self.dns = Dns()
@@ -157,12 +162,14 @@ class World:
         host.meta, host.life, host.left = meta, host.life + 1, False
         host.mode, host.wake = Mode.RUNNING, inf
         host.settled.clear()
+        if self.drift:
+            host.rate = 1 + self.random.uniform(-self.drift, self.drift)
         me = Peer(name, host.address, meta=meta, run_id=self.random.getrandbits(32))
         self.dns.set(name, host.address)
         host.core = Swim(
             me,
             self.config,
-            now=self.now,
+            now=self.now * host.rate,
             random=Random(self.random.getrandbits(64)),
             encode=self.codec.encode,
         )
@@ -289,15 +296,20 @@ class World:
             return
         self.steps += 1
         self.events += len(events)
-        effects = core.step(events, now=self.now)
-        self.observer.stepped(host, core.members, events, effects, self.now)
+        now = self.now * host.rate
+        if 0 < core.deadline - now < 1e-9:  # a rounding error
+            now = core.deadline
+        effects = core.step(events, now=now)
+        self.observer.stepped(host, core.members, events, effects, now)
+        if self.records is not None:
+            self.records.stepped(core._state, events, effects)
         for effect in effects:
             self._perform(host, effect)
         if host.core is core:
             self._set_alarm(host, core)
 
     def _set_alarm(self, host: Host, core: Swim) -> None:
-        at = core.deadline
+        at = core.deadline / host.rate
         host.spins = host.spins + 1 if at <= self.now else 0
         if host.spins > SPINS_MAX:
             raise Violation("Deadline", f"{host.name} stays past its deadline, step after step")
@@ -312,7 +324,7 @@ class World:
         host.wake = inf
         if host.mode in (Mode.PAUSED, Mode.SUSPENDED):
             return
-        due = core.deadline
+        due = core.deadline / host.rate
         if due <= self.now + 1e-9:
             self.now = max(self.now, due)  # not a rounding error before it
             self._step(host, ())
@@ -347,6 +359,8 @@ class World:
             case Deliver(told):
                 self.counts["user events"] += 1
                 self.deliveries.delivered(self.now, host.name, told)
+            case RecordChanged():
+                self.counts["records changed"] += 1
             case CollectAnswer() | Reject():
                 pass  # the simulated members send no queries
             case Completed(tag, count):
