@@ -27,6 +27,7 @@ from catalog.errors import OutOfStep as OutOfStep
 from catalog.errors import PermissionDenied as PermissionDenied
 from catalog.errors import ProtocolError as ProtocolError
 from catalog.errors import Refused as Refused
+from catalog.errors import ServersNeeded as ServersNeeded
 from catalog.errors import SessionLost as SessionLost
 from catalog.errors import StartError as StartError
 from catalog.errors import TokenNotFound as TokenNotFound

@@ -294,6 +294,8 @@ class Agent(Catalog):
         servers = self.parts.servers
         if isinstance(servers, ServerRoute):
             return "running" if servers.handlers else servers.problem
+        if self.parts.config.serverless:
+            return "running"
         return "running" if self.parts.agents.servers else "no server is known"
 
     @answers(Members)

@@ -8,7 +8,8 @@ of its own, and so runs the same composition.
         → dispatcher    the cache, another data centre, this agent, or the servers
         → handlers      the methods that are marked with `answers` in the parts below
 
-    every agent         gossip, members, registrations, health checks, user events, coordinate
+    every agent         gossip, members, registrations, health checks, user events, coordinate,
+                        services with gossip replication
     servers             Raft with the registry as its state machine, autopilot, reconciliation of
                         gossip and catalog, expiry of sessions, coordinates, snapshots
     servers in the WAN  a second gossip pool, and routes to other data centres
@@ -33,6 +34,9 @@ from catalog.agent import Agent, Parts
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.config.tls import Trust
 from catalog.errors import AgentFailed, StartError
+from catalog.gossip.publisher import Publisher
+from catalog.gossip.reads import READS, MergedReads
+from catalog.gossip.view import GossipView
 from catalog.node.anti_entropy import AntiEntropy
 from catalog.node.cached import LookupCache
 from catalog.node.checks import CheckRunner
@@ -47,7 +51,7 @@ from catalog.node.raft_cluster import RaftCluster
 from catalog.node.user_events import UserEvents
 from catalog.requests import handlers_of
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import Forwarder, LeaderHint, ServerRoute, shuffled
+from catalog.rpc.forward import Forwarder, LeaderHint, NoRoute, Route, ServerRoute, shuffled
 from catalog.rpc.network import Network
 from catalog.server.autopilot_task import Autopilot
 from catalog.server.bootstrap_task import Bootstrap, follow_servers
@@ -133,6 +137,7 @@ async def compose(
 
         await join_cluster(config, gossip, network.connections, home.founding, discover)
         await agent.unique_name.check()
+        _start_gossip_services(parts)
         nursery.start_soon(agent.unique_name.run)
         nursery.start_soon(events.run)
         _serve(parts, wan)
@@ -187,32 +192,7 @@ def _connect(
 ) -> Parts:
     """Make the parts that all agents have."""
     agents = KnownAgents(gossip, RaftCluster(config))
-    to_others: dict[str, Any] = {"hold": config.hold, "random": random}
-    servers: ServerRoute | Forwarder
-    if config.server:
-        servers = ServerRoute(
-            network.connections,
-            lambda: agents.servers,
-            founded=lambda: agents.founded,
-            **to_others,
-        )
-    else:
-        servers = Forwarder(
-            network.connections,
-            lambda: shuffled(agents.servers.values(), random),
-            hint=LeaderHint(network.connections),
-            **to_others,
-        )
-    elsewhere: DirectWanRoute | IndirectWanRoute
-    if wan is not None and pool is not None:
-        elsewhere = DirectWanRoute(pool, wan.connections, **to_others)
-    else:
-        elsewhere = IndirectWanRoute(
-            network.connections,
-            lambda: agents.known,
-            datacenter=config.datacenter,
-            **to_others,
-        )
+    servers, elsewhere = _routes(config, network, agents, wan=wan, pool=pool, random=random)
     dispatcher = Dispatcher(config.datacenter, servers=servers, wan=elsewhere)
     dispatcher.audited = audit.enabled
     access = AccessControl(config, dispatcher.ask, audit)
@@ -244,6 +224,47 @@ def _connect(
     )
 
 
+def _routes(
+    config: AgentConfig,
+    network: Network,
+    agents: KnownAgents,
+    *,
+    wan: Network | None,
+    pool: Pool | None,
+    random: Random,
+) -> tuple[Route, Route]:
+    """Return the routes to the servers of this data centre, and to other data centres."""
+    if config.serverless:
+        return NoRoute(config.datacenter), NoRoute(config.datacenter)
+    to_others: dict[str, Any] = {"hold": config.hold, "random": random}
+    servers: Route
+    if config.server:
+        servers = ServerRoute(
+            network.connections,
+            lambda: agents.servers,
+            founded=lambda: agents.founded,
+            **to_others,
+        )
+    else:
+        servers = Forwarder(
+            network.connections,
+            lambda: shuffled(agents.servers.values(), random),
+            hint=LeaderHint(network.connections),
+            **to_others,
+        )
+    elsewhere: DirectWanRoute | IndirectWanRoute
+    if wan is not None and pool is not None:
+        elsewhere = DirectWanRoute(pool, wan.connections, **to_others)
+    else:
+        elsewhere = IndirectWanRoute(
+            network.connections,
+            lambda: agents.known,
+            datacenter=config.datacenter,
+            **to_others,
+        )
+    return servers, elsewhere
+
+
 def _answer(parts: Parts, *others: object) -> None:
     """Let the agent answer the requests that it can answer by itself."""
     registrations, dispatcher = parts.registrations, parts.dispatcher
@@ -252,6 +273,25 @@ def _answer(parts: Parts, *others: object) -> None:
     dispatcher.cache = LookupCache(
         dispatcher.ask, parts.nursery, parts.random, authorized=parts.config.acl.enabled
     )
+
+
+def _start_gossip_services(parts: Parts) -> None:
+    """Publish the services with gossip replication, and add those of all agents to reads."""
+    local, serverless = parts.registrations.local, parts.config.serverless
+    view = GossipView(parts.config, parts.gossip, parts.agents)
+    view.refresh_all()
+    publisher = Publisher(local, parts.gossip, view, serverless=serverless)
+    reads = MergedReads(
+        view,
+        parts.dispatcher.route,
+        lambda handler: parts.access.protect_reads(handler, local),
+        parts.nursery,
+        serverless=serverless,
+    )
+    parts.registrations.publisher = publisher
+    parts.dispatcher.overlays = dict.fromkeys(READS, reads.read)
+    parts.nursery.start_soon(view.run)
+    parts.nursery.start_soon(publisher.run)
 
 
 def _serve(parts: Parts, wan: Network | None) -> None:
@@ -273,9 +313,10 @@ def _start_node_tasks(parts: Parts) -> None:
     checker = CheckRunner(parts.registrations, random=random, scripts=config.enable_script_checks)
     parts.nursery.start_soon(parts.registrations.run)
     parts.nursery.start_soon(parts.registrations.follow, parts.agents)
-    parts.nursery.start_soon(coordinate.run)
     parts.nursery.start_soon(checker.run)
-    parts.nursery.start_soon(parts.problems.run)
+    if not config.serverless:
+        parts.nursery.start_soon(coordinate.run)
+        parts.nursery.start_soon(parts.problems.run)
 
 
 async def _run_server(

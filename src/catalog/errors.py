@@ -5,6 +5,7 @@
     ├── NotRegistered   a report for a service or check that is not registered with this agent
     ├── OutOfStep       an update that does not continue the subscriber's copy
     ├── Refused         a command that all replicas refused
+    ├── ServersNeeded   a request for keys, sessions or locks in a cluster without servers
     ├── AccessDisabled  a request about tokens or policies while access control is disabled
     ├── SessionLost     a session or lock that ended before its block
     ├── ConfigError     an invalid setting; nothing was started
@@ -157,6 +158,13 @@ class TokenNotFound(PermissionDenied):
 
     Nothing was done.
     Get another token.
+    """
+
+
+class ServersNeeded(CatalogError):
+    """The request needs servers, and the cluster is configured to have none.
+
+    Nothing was done, and a retry does not help. Start servers, and agents without `serverless`.
     """
 
 

@@ -105,6 +105,10 @@ class Authorizer:
             for kind, handler in handlers.items()
         }
 
+    def protect(self, handler: Handler, facts: Facts) -> Handler:
+        """Return a protected handler for reads that this agent answers in place of a server."""
+        return partial(self._answer, handler, facts, None)
+
     async def _answer(
         self, handler: Handler, facts: Facts, server: quorum.Server | None, request: Request[Any]
     ) -> Any:

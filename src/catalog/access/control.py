@@ -95,6 +95,12 @@ class AccessControl:
         facts = LocalFacts(self.config.name, local)
         return self.authorizer.protected({**handlers, **handlers_of(self.tokens)}, facts)
 
+    def protect_reads(self, handler: Handler, local: LocalState) -> Handler:
+        """Return the handler for reads of the instances with gossip replication."""
+        if not self.config.acl.enabled:
+            return handler
+        return self.authorizer.protect(handler, LocalFacts(self.config.name, local))
+
     def protect_server_handlers(
         self, handlers: Handlers, replica: Replica, access: AccessServer
     ) -> Handlers:

@@ -19,6 +19,7 @@ from uuid import uuid4
 import attrs
 
 from catalog.client.contexts import Blocks
+from catalog.client.mixed import MixedTransport
 from catalog.client.multiplexer import Direct, Transport
 from catalog.errors import Refused
 from catalog.requests import (
@@ -446,4 +447,4 @@ class Scoped(Catalog):
 
     @cached_property
     def _transport(self) -> Transport:
-        return Direct(self.ask)
+        return MixedTransport(Direct(self.ask), self.ask, self._nursery)

@@ -12,7 +12,7 @@ from typing import assert_never
 
 from catalog.errors import OutOfStep
 from catalog.values.keys import KeyChange, KeyDelta, KeyValue
-from catalog.values.model import ChangeKind, Delta, Instance, Update, View
+from catalog.values.model import RAFT, Change, ChangeKind, Delta, Instance, Update, View
 
 VIEWS_MAX = 64
 """Results of `lookup` that are kept until the next update."""
@@ -53,6 +53,24 @@ class Cache:
                 assert_never(update)
         self.contact = now
         return changed
+
+    def compare(self, view: View, *, keep_raft: bool, now: float) -> list[Change]:
+        """Replace the copy by a view with gossip instances, whatever its index; return the changes.
+
+        With `keep_raft` the view's Raft instances are outdated, so those of the copy stay.
+        """
+        old, new = self._instances, {one.key: one for one in view.instances}
+        if keep_raft and self.index:
+            kept = {key: one for key, one in old.items() if one.service.replication == RAFT}
+            new = kept | {key: one for key, one in new.items() if one.service.replication != RAFT}
+        self.index, self.contact, self._instances = view.index, now, new
+        self._views.clear()
+        changes = [Change(view.index, ChangeKind.REMOVED, old[k]) for k in old if k not in new]
+        return changes + [
+            Change(view.index, ChangeKind.UPDATED if key in old else ChangeKind.ADDED, one)
+            for key, one in new.items()
+            if one != old.get(key)
+        ]
 
     def lookup(self, *, healthy: bool = True, tag: str | None = None) -> View:
         """Return the instances, as `Registry.lookup` would have at this index."""

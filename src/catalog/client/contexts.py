@@ -25,6 +25,7 @@ import trio
 
 from catalog.client.background import background_task
 from catalog.client.locks import ClientContext, Held, LiveSession, draft, open_session
+from catalog.client.mixed import MixedTransport
 from catalog.client.multiplexer import Multiplexer, Transport
 from catalog.client.subscriptions import KeySubscription, Subscribing, Subscription
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
@@ -71,7 +72,7 @@ class Blocks(ABC):
     @cached_property
     def _transport(self) -> Transport:
         """Carries the requests of all subscriptions."""
-        return Multiplexer(self.ask, self._nursery)
+        return MixedTransport(Multiplexer(self.ask, self._nursery), self.ask, self._nursery)
 
     async def _wait_restart(self) -> None:
         """Wait until the agent has been restarted, and has perhaps lost what was registered."""

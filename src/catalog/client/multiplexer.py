@@ -14,7 +14,7 @@ from uuid import uuid4
 import trio
 from attrs import define, field
 
-from catalog.errors import CatalogError, PermissionDenied, Unavailable
+from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavailable
 from catalog.requests import Ask, Follow, FollowKeys, FollowMany, KeyNews, News
 from catalog.values.limits import DURATION_SECONDS_MAX
 from catalog.values.unchecked import replaced
@@ -105,7 +105,7 @@ class Session:
         self.ended = False
         self._error = "the client was closed"
         self._ask = ask
-        self._denial: PermissionDenied | None = None
+        self._denial: CatalogError | None = None
         self._id = uuid4().hex
         self._numbers = count(1)
         self._pending: dict[Request, Pending] = {}
@@ -164,7 +164,7 @@ class Session:
         except* CatalogError as group:
             error = first_error(group)
             self._error = str(error)
-            self._denial = error if isinstance(error, PermissionDenied) else None
+            self._denial = error if isinstance(error, PermissionDenied | ServersNeeded) else None
         finally:
             self.ended = True
             for pending in self._pending.values():

@@ -24,8 +24,9 @@ import trio
 
 from catalog.client.background import background_task
 from catalog.client.cache import Cache, KeyCache
+from catalog.client.mixed import GOSSIP_ONLY, MERGED
 from catalog.client.multiplexer import Transport
-from catalog.errors import CatalogError, OutOfStep, PermissionDenied
+from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNeeded
 from catalog.requests import Follow, FollowKeys, KeyNews, News
 from catalog.values.keys import KeyChange, KeyValue
 from catalog.values.limits import INTERVAL_SECONDS_MIN
@@ -72,7 +73,7 @@ class Following(ABC, Generic[V, C, N]):
         """True if the reader gets the whole state next."""
         self._bell = trio.Event()
         self._closed = False
-        self._denial: PermissionDenied | None = None
+        self._denial: CatalogError | None = None
         """Why the last request was denied. The reader gets this error instead of waiting."""
         self._alone = False
         """True if there is no background task, so that `anext` sends the requests."""
@@ -153,7 +154,7 @@ class Following(ABC, Generic[V, C, N]):
         except CatalogError as error:
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
-            if isinstance(error, PermissionDenied):
+            if isinstance(error, PermissionDenied | ServersNeeded):
                 self._denial = error
                 self._bell.set()
             self.connected = False
@@ -167,7 +168,7 @@ class Following(ABC, Generic[V, C, N]):
 
     def _take(self, news: N, *, asked: float) -> None:
         first = self._epoch is None
-        if not first and news.epoch != self._epoch:
+        if not first and news.epoch not in (self._epoch, MERGED, GOSSIP_ONLY):
             self._copy.reset()
             self._epoch = None
             raise OutOfStep("the cluster was bootstrapped again; requesting the full state")
@@ -238,9 +239,11 @@ class Subscription(Following[View, Change, News]):
         return self._cache.lookup(healthy=healthy, tag=tag)
 
     def _next(self, after: int | None, wait: float) -> Follow:
-        return Follow(self.name, after, wait)
+        return Follow(self.name, after, wait, self._epoch in (MERGED, GOSSIP_ONLY))
 
     def _absorb(self, news: News, *, now: float) -> list[Change] | None:
+        if news.epoch in (MERGED, GOSSIP_ONLY) and isinstance(news.update, View):
+            return self._cache.compare(news.update, keep_raft=news.epoch == GOSSIP_ONLY, now=now)
         known = self._cache.index
         changed = self._cache.apply(news.update, now=now)
         match news.update:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +28,12 @@ def _check_secret(_self: object, attribute: Attribute[Any], value: object) -> No
 
 def _secret() -> Any:
     return field(default="", repr=False, validator=_check_secret)
+
+
+def _patterns(value: Sequence[str]) -> tuple[str, ...]:
+    if isinstance(value, str) or not all(isinstance(one, str) for one in value):
+        raise ConfigError(f"acl gossip_services must be a list of names, not {value!r}")
+    return tuple(value)
 
 
 def _path(value: Path | str | None) -> Path | None:
@@ -57,6 +65,9 @@ class AccessConfig:
     """A token that may change this agent, also while no server responds."""
     primary_datacenter: str = field(default="", validator=instance_of(str))
     """The data centre that has the tokens and policies; empty: this one has its own."""
+    gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
+    """Names of the services that may use gossip replication, such as `web` or `cache-*`; the same
+    on all agents. No server checks their instances: every agent with the gossip key can add one."""
     audit_log: Path | None = field(default=None, converter=_path)
     """A file to which each decision is written as a line of JSON; `None`: none."""
     audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))
@@ -77,3 +88,7 @@ class AccessConfig:
             )
         if self.report_only and not self.enabled:
             raise ConfigError("acl report_only needs enabled = true")
+
+    def allows_gossip(self, service: str) -> bool:
+        """Return true if a service of this name may use gossip replication."""
+        return not self.enabled or any(fnmatchcase(service, one) for one in self.gossip_services)

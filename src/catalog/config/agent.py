@@ -153,6 +153,9 @@ class AgentConfig:
     server: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """Take part in Raft. Other agents gossip, forward requests, and run the checks of their
     node."""
+    serverless: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """The cluster has no servers: all services use gossip replication, and there are no keys,
+    sessions or locks. Set it on all agents."""
     bind: str = field(default=f"127.0.0.1:{PORT}", kw_only=True, validator=_check_bind)
     """`host:port` at which the agent listens for all protocols, TCP and UDP; port 0: any free
     port."""
@@ -259,6 +262,8 @@ class AgentConfig:
                 "a server without data needs bootstrap_expect: 1 to be alone, 3 or 5 to found a "
                 "cluster with others; or join, with the address of a cluster to join"
             )
+        if self.serverless and (self.server or self.acl.enabled):
+            raise ConfigError("a serverless agent can neither be a server nor use access control")
         share = self.eviction_share
         if share is not None and not (isinstance(share, float) and 0 < share < 1):
             raise ConfigError(f"eviction_share must be above 0 and below 1, not {share!r}")

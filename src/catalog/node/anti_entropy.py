@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from math import inf
 from random import Random
 from typing import Final
 
@@ -16,10 +17,12 @@ import trio
 from attrs import evolve
 
 from catalog.errors import CatalogError, NotRegistered, PermissionDenied, ProtocolError, Refused
+from catalog.gossip.publisher import Publisher
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.node.local import NODE, LocalState, Registration
 from catalog.node.members import KnownAgents
-from catalog.node.persistence import SAVE_SECONDS, Record
+from catalog.node.persistence import Record
+from catalog.node.saver import Saver
 from catalog.node.sync_interval import SyncInterval
 from catalog.node.written import write_changes
 from catalog.requests import (
@@ -41,7 +44,7 @@ from catalog.requests import (
     answers,
 )
 from catalog.values.limits import is_host_name
-from catalog.values.model import Node, NodeView, Service, Status, TtlCheck
+from catalog.values.model import RAFT, Node, NodeView, Service, Status, TtlCheck
 
 log = logging.getLogger("catalog")
 
@@ -67,7 +70,9 @@ class AntiEntropy:
         self.local = LocalState(node)
         self._ask = ask
         self._pace = SyncInterval(interval, random)
-        self._record = record
+        self._disk = Saver(self.local, record)
+        self.publisher: Publisher | None = None
+        """Takes the services with gossip replication."""
         self._agents = agents
         """Returns the number of agents in the cluster."""
         self._started = self._compare_at = trio.current_time()
@@ -80,13 +85,9 @@ class AntiEntropy:
         """The log index of these entries."""
         self._errors: dict[str, CatalogError] = {}
         """Why the catalog does not have a registration, by its key."""
-        self._version = self._saved = 0
-        """Counts changes that survive the agent; the second is the version on the disk."""
         self._writing = trio.Lock()
-        self._saving = trio.Lock()
         self._bell = trio.Event()
-        self._wakes_at = self._compare_at
-        """The time at which `run` wakes up by itself."""
+        self._next_expiry = trio.CancelScope()
         self._service_bells: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         self._checks_bell = trio.Event()
@@ -100,6 +101,8 @@ class AntiEntropy:
     async def register(self, request: Register) -> int:
         """Register a service; if the catalog refuses it, the previous one stays."""
         service, local = request.service, self.local
+        if self.publisher is not None:
+            service = self.publisher.admit(service)
         before = local.registrations.get(service.id)
         if before is not None and request.owner and request.owner < before.owner:
             return self._index  # another owner has taken over: see `Register.owner`
@@ -127,7 +130,7 @@ class AntiEntropy:
                         known, now=now, token=before.token, keep=before.keep, owner=before.owner
                     )
                 self._registrations_changed(service.id)
-                await self._save()
+                await self._disk.save()
             raise
 
     @answers(Deregister)
@@ -211,6 +214,7 @@ class AntiEntropy:
         if self.local.report(check_id, status, output, now=trio.current_time()):
             self._log_status(check_id)
             self._bell.set()
+            self._deadlines_changed()
         elif self.local.run(check_id).has_new_reason(now=trio.current_time()):
             self._log_status(check_id)
 
@@ -244,23 +248,29 @@ class AntiEntropy:
 
     async def run(self) -> None:
         """Write changes to the catalog, and compare everything now and then, until cancelled."""
-        try:
-            async with trio.open_nursery() as nursery:
-                if self._record is not None:
-                    nursery.start_soon(self._save_results, self._record)
-                while True:
-                    self._bell = trio.Event()
-                    now = trio.current_time()
-                    if now > self._started + RESUME_SECONDS:
-                        self.local.forget_results()
-                    await self._expire(now)
-                    await self._synchronize(now)
-                    self._wakes_at = min(self.local.deadline, self._compare_at)
-                    with trio.move_on_at(self._wakes_at):
-                        await self._bell.wait()
-        finally:
-            if self._record is not None:
-                self._record.save_results(self.local.results(now=trio.current_time()))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._disk.run)
+            nursery.start_soon(self._run_expiry)
+            while self.publisher is None or not self.publisher.serverless:
+                self._bell = trio.Event()
+                await self._synchronize(trio.current_time())
+                with trio.move_on_at(self._compare_at):
+                    await self._bell.wait()
+
+    async def _run_expiry(self) -> None:
+        """Expire checks in time, also while a write waits for the servers."""
+        forget_at = self._started + RESUME_SECONDS
+        while True:
+            if trio.current_time() >= forget_at:
+                self.local.forget_results()
+                forget_at = inf
+            await self._expire(trio.current_time())
+            with trio.move_on_at(min(self.local.deadline, forget_at)) as self._next_expiry:
+                await trio.sleep_forever()
+
+    def _deadlines_changed(self) -> None:
+        if self.local.deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
+            self._next_expiry.deadline = self.local.deadline
 
     async def follow(self, agents: KnownAgents) -> None:
         """Compare everything soon after a server has joined: it may lack what others had."""
@@ -274,7 +284,7 @@ class AntiEntropy:
 
     async def clear(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""
-        self._record = None
+        self._disk.record = None
         for service_id in self.local.services:
             self.local.deregister(service_id)
         await self.settle()
@@ -298,9 +308,11 @@ class AntiEntropy:
             self._registrations_changed(service_id)
         if removed:
             try:
-                await self._save()
+                await self._disk.save()
             except CatalogError as error:
                 log.error("%s", error)  # noqa: TRY400 - the text says everything
+        if expired or removed:
+            self._bell.set()
 
     async def _synchronize(self, now: float) -> None:
         """Write what changed, or compare everything if it is time to."""
@@ -331,7 +343,11 @@ class AntiEntropy:
         """
         self._registrations_changed(key)
         try:
-            await self._save()
+            published = None if self.publisher is None else await self.publisher.publish(key)
+            await self._disk.save()
+            if published is not None:
+                self._bell.set()  # the servers may have an earlier registration with this ID
+                return published
             index = await self.settle()
         except BaseException:
             self._bell.set()  # `run` writes it later
@@ -342,9 +358,8 @@ class AntiEntropy:
         return index
 
     def _registrations_changed(self, key: str) -> None:
-        self._version += 1
-        if self.local.deadline < self._wakes_at:
-            self._bell.set()
+        self._disk.version += 1
+        self._deadlines_changed()
         if key in self._service_bells:
             self._service_bells.pop(key).set()
         if self.local.redefined:
@@ -366,7 +381,7 @@ class AntiEntropy:
         changed, local.changed = local.changed, {}
         try:
             if stored is None:
-                reply = await self._ask(AskedNode(local.node.name))
+                reply = await self._ask(AskedNode(local.node.name, replication=RAFT))
                 self._index, stored = reply.index, stored_of(reply.value, local.node.role)
                 unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
                 found = dict.fromkeys((*local.registrations, *(stored or ())))
@@ -400,7 +415,7 @@ class AntiEntropy:
         """
         if trio.current_time() >= self._started + RETURN_SECONDS:
             return False
-        return self._record is None or service_id in self._returning
+        return self._disk.record is None or service_id in self._returning
 
     async def _write(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
         """Write commands; return the errors by registration."""
@@ -411,38 +426,3 @@ class AntiEntropy:
         for key in errors.keys() - self._errors.keys():
             log.warning("the catalog does not have %r: %s", key or "the node", errors[key])
         return errors
-
-    # The agent's disk.
-
-    async def _save(self) -> None:
-        """Return when the registrations are on the agent's disk as they are now.
-
-        Raises:
-            CatalogError: they cannot be written; they are written with the next change.
-
-        """
-        record, wanted = self._record, self._version
-        if record is None:
-            return
-        async with self._saving:
-            if self._saved >= wanted:
-                return
-            version, kept = self._version, self.local.kept()
-            try:
-                await trio.to_thread.run_sync(record.save, kept)
-            except (OSError, ProtocolError) as error:
-                raise CatalogError(
-                    f"{record.path} cannot be written: {error}. The change is in effect until this "
-                    f"agent stops, and lost after its next start: correct the cause, and repeat "
-                    f"the request"
-                ) from error
-            self._saved = version
-
-    async def _save_results(self, record: Record) -> None:
-        """Save the results of checks regularly, so that they survive a restart."""
-        while True:
-            await trio.sleep(SAVE_SECONDS)
-            local = self.local
-            results = local.results(now=trio.current_time()) if local.reported else None
-            local.reported = False
-            await trio.to_thread.run_sync(record.save_results, results)

@@ -18,6 +18,7 @@ import trio
 from attrs import define, evolve
 
 from catalog.client.background import background_task
+from catalog.client.mixed import MixedTransport
 from catalog.client.multiplexer import Direct, Multiplexer, Transport
 from catalog.client.subscriptions import Subscription
 from catalog.errors import PermissionDenied, Unavailable
@@ -100,6 +101,8 @@ class LookupCache:
             transport: Transport = self._transport
             if key[0] or self._authorized:
                 transport = Direct(partial(self._ask_for, key))
+            if key[0]:  # the gossip instances of this data centre are added by the caller
+                transport = MixedTransport(transport, partial(self._ask_for, key), self._nursery)
             copy = Copy(Subscription(key[1], transport, random=self._random), trio.CancelScope())
             self._nursery.start_soon(self._follow, key, copy)
         copy.used = trio.current_time()

@@ -63,7 +63,7 @@ def stored_after(
     """Return what the catalog has of these registrations after the difference was written."""
     found = {}
     for key in keys:
-        ours = local.registrations.get(key)
+        ours = local.in_raft(key)
         if ours is not None:
             service = _with_tags(ours.service, stored.get(key))
             found[key] = Stored(service, ours.states)
@@ -94,7 +94,7 @@ def difference(
         changes.append((NODE, RegisterNode(local.node)))
         changes.append((NODE, SetNodeHealth(node, ALIVE.status, ALIVE.output)))
         stored = {}
-    pairs = [(key, local.registrations.get(key), stored.get(key)) for key in sorted(keys)]
+    pairs = [(key, local.in_raft(key), stored.get(key)) for key in sorted(keys)]
     # Removals come first: a check's ID may have moved from one service to another.
     for key, ours, theirs in pairs:
         if theirs is not None and ours is None:

@@ -53,12 +53,12 @@ async def join_cluster(
         except rumor.JoinFailed as error:
             problem = str(error)
         else:
-            if answered or not seeds or config.server:
-                return  # a server that reaches only itself waits for the others to join it
+            if answered or not seeds or config.server or config.serverless:
+                return  # it has reached only itself, and waits for the others to join it
             problem = "it leads only to this agent itself"
         if len(gossip.members) > 1:
             return
-        if not seeds or founding.agreed:
+        if not seeds or founding.agreed or config.serverless:
             log.warning("%s", problem)  # the others may start later; gossip tries them again
             return
         if text := await other_datacenter(config, connections, seeds):

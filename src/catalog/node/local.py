@@ -9,7 +9,7 @@ registered separately. Maintenance mode is a critical check without a probe.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from math import inf
 
@@ -22,7 +22,7 @@ from catalog.node.persistence import CheckResult, Kept, KeptCheck
 from catalog.requests import LocalCheck
 from catalog.server.reconcile import SERVERS
 from catalog.values.checks import GOSSIP_CHECK, Check, Status, TtlCheck
-from catalog.values.model import CheckState, Node, Role, Service
+from catalog.values.model import GOSSIP, CheckState, Node, Role, Service
 from catalog.values.unchecked import replaced
 
 log = logging.getLogger("catalog")
@@ -73,6 +73,7 @@ class LocalState:
         """By service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
         """Keys of the registrations that changed; the reader removes them."""
+        self.on_change: Callable[[str], None] = lambda _key: None
         self.redefined: dict[str, None] = {}
         """IDs of checks that were added, removed or redefined; the reader removes them. TTL
         checks are left out, because the agent does not run them."""
@@ -106,6 +107,11 @@ class LocalState:
         """Return a service, or `None`."""
         found = self.registrations.get(service_id)
         return None if found is None else found.service
+
+    def in_raft(self, key: str) -> Registration | None:
+        """Return a registration if the servers are to store it."""
+        found = self.registrations.get(key)
+        return None if found and found.service and found.service.replication == GOSSIP else found
 
     def definition(self, check_id: str) -> Check | None:
         """Return the definition of a check; `None` if there is none with this ID."""
@@ -182,7 +188,7 @@ class LocalState:
             self._begin(service.id, check_id, check, now=now)
         if service.id in self._maintained:
             self.maintain(service.id, self._maintained.pop(service.id))
-        self.changed[service.id] = None
+        self._note_change(service.id)
 
     def deregister(self, service_id: str) -> None:
         """Remove a service with all its checks; raise `NotRegistered` if there is none."""
@@ -191,14 +197,14 @@ class LocalState:
             self._remove_run(removed, check_id)
         self._set_maintenance(removed, None)
         del self.registrations[service_id]
-        self.changed[service_id] = None
+        self._note_change(service_id)
 
     def drain(self, service_id: str, *, terminating: bool) -> None:
         """Start or stop draining a service; raise `NotRegistered` if there is none."""
         found = self._registered(service_id)
         assert found.service is not None, "it is not the node"
         found.service = replaced(found.service, terminating=terminating)
-        self.changed[service_id] = None
+        self._note_change(service_id)
 
     # Checks.
 
@@ -217,7 +223,7 @@ class LocalState:
         self._undefine(found, check.id)
         found.separate[check.id] = None
         self._begin(service_id, check.id, check, now=now)
-        self.changed[service_id] = None
+        self._note_change(service_id)
 
     def deregister_check(self, check_id: str) -> str:
         """Remove a check, or end the maintenance with this ID; return the key of its owner.
@@ -235,7 +241,7 @@ class LocalState:
             self._undefine(found, check_id)
             found.separate.pop(check_id, None)
             self._remove_run(found, check_id)
-        self.changed[key] = None
+        self._note_change(key)
         return key
 
     def maintain(self, service_id: str, reason: str | None) -> None:
@@ -260,7 +266,7 @@ class LocalState:
         self._set_maintenance(found, state)
         if state is not None:
             self._owners[state.id] = service_id
-        self.changed[service_id] = None
+        self._note_change(service_id)
 
     def report(self, check_id: str, status: Status, output: str = "", *, now: float) -> bool:
         """Take the result of a check; return whether its status changed.
@@ -353,6 +359,10 @@ class LocalState:
 
     # Details.
 
+    def _note_change(self, key: str) -> None:
+        self.changed[key] = None
+        self.on_change(key)
+
     def _begin(self, key: str, check_id: str, check: Check, *, now: float) -> None:
         found = self.registrations[key]
         name = found.service.name if found.service else ""
@@ -393,7 +403,7 @@ class LocalState:
         found.maintenance = state
 
     def _status_changed(self, check_id: str) -> None:
-        self.changed[self._owners[check_id]] = None
+        self._note_change(self._owners[check_id])
         self._deadlines.add(check_id)
 
     def _deadline_of(self, check_id: str) -> float:

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from typing import Any, Final, Generic
 
 from attrs import field, frozen
-from attrs.validators import instance_of, optional
+from attrs.validators import in_, instance_of, optional
 
 from catalog.access.needs import FILTERED, READ, Facts, Need, Needs, filtered, need
-from catalog.requests.base import Blocking, Request, T_co, request
+from catalog.requests.base import Answerer, Blocking, Request, T_co, request
 from catalog.values.limits import (
     check_index,
     check_interval,
@@ -28,6 +28,7 @@ from catalog.values.limits import (
     seconds,
 )
 from catalog.values.model import (
+    REPLICATIONS,
     Coordinate,
     Delta,
     Instance,
@@ -58,6 +59,7 @@ __all__ = [
     "FollowMany",
     "FollowedNews",
     "Get",
+    "GossipServices",
     "Items",
     "KeyNews",
     "Keys",
@@ -128,6 +130,8 @@ class Read(Blocking, Request[Reply[T_co]]):
         default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
     )
     """Wait no longer than this (seconds); then the result is the state as it is."""
+    replication: str = field(default="", kw_only=True, validator=in_(("", *REPLICATIONS)))
+    """Read only the instances with this `Service.replication`; empty: those of both kinds."""
 
 
 def _node_meta() -> Any:
@@ -162,6 +166,12 @@ class Services(Read[dict[str, tuple[str, ...]]]):
     """Return the names of all services with their tags."""
 
     node_meta: Mapping[str, str] = _node_meta()
+
+
+@request(Answerer.AGENT, any_datacenter=True, needs=filtered("service"))
+@frozen
+class GossipServices(Read[tuple[str, ...] | None]):
+    """Return the services that have or had gossip instances; `None`: all, there are no servers."""
 
 
 @request(needs=FILTERED)
@@ -351,6 +361,8 @@ class Follow(Blocking, Request[News]):
     """The index up to which the subscriber has the changes; `None`: return all instances."""
     wait: float = field(default=10.0, converter=seconds, validator=check_interval)
     """Seconds after which an empty update is returned, as a sign of life."""
+    merged: bool = False
+    """True if `after` is the index of a result with gossip instances, not of the log."""
 
 
 @request(needs=need("key", READ, "prefix", below=True))

@@ -33,6 +33,8 @@ class Dispatcher:
         self.cache: Cache | None = None
         self.audited = False
         """True to fill in `Request.forwarded_for`."""
+        self.overlays: Mapping[type[Request[Any]], Handler] = {}
+        """For the reads to which this agent adds the instances with gossip replication."""
         self._datacenter = datacenter
         self._servers = servers
         """Reaches the servers of this data centre."""
@@ -46,6 +48,13 @@ class Dispatcher:
 
     async def answer(self, request: Request[Any], *, direct: bool = False) -> Any:
         """Return the result, which is `Packed` if another agent answered; see `Route.ask`."""
+        overlay = self.overlays.get(type(request))
+        if overlay is not None and not direct and not self.is_elsewhere(request):
+            return await overlay(request)
+        return await self.route(request, direct=direct)
+
+    async def route(self, request: Request[Any], *, direct: bool = False) -> Any:
+        """Return the result as `answer` does, but without `overlays`."""
         if self.cache is not None and isinstance(request, Lookup) and request.max_age is not None:
             return await self.cache.lookup(request)
         if self.audited and (address := CALLER_ADDRESS.get()):

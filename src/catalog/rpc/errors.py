@@ -21,6 +21,7 @@ from catalog.errors import (
     NotRegistered,
     PermissionDenied,
     ProtocolError,
+    ServersNeeded,
     TokenNotFound,
     Unavailable,
 )
@@ -57,6 +58,7 @@ CODES: Final[Mapping[str, type[Exception]]] = {
     "not-registered": NotRegistered,
     "no-token": TokenNotFound,
     "denied": PermissionDenied,
+    "servers-needed": ServersNeeded,
     "access-disabled": AccessDisabled,
     "bad-request": ProtocolError,
     "bad-value": ValueError,

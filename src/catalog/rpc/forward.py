@@ -19,8 +19,16 @@ from typing import Any, Final, Protocol
 import trio
 
 import quorum
-from catalog.errors import Busy, CatalogError, Indeterminate, NoLeader, NoServers, ProtocolError
-from catalog.requests import Answerer, Consistency, Handler, Peers, Request
+from catalog.errors import (
+    Busy,
+    CatalogError,
+    Indeterminate,
+    NoLeader,
+    NoServers,
+    ProtocolError,
+    ServersNeeded,
+)
+from catalog.requests import Answerer, Consistency, Datacenter, Datacenters, Handler, Peers, Request
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from quorumkit.addresses import Address, parse_address
@@ -38,6 +46,10 @@ PAUSE_SECONDS: Final = (0.02, 0.25)
 HINT_SECONDS: Final = 1.0
 HINT_WRITES_MIN: Final = 6
 """An agent with this many writes within that time sends the rest of them to the leader."""
+NO_SERVER: Final = (
+    "no server is known, and this request needs servers: check that this agent has joined its "
+    "cluster. In a cluster without servers, set `serverless` on all agents"
+)
 
 
 class Route(Protocol):
@@ -167,6 +179,22 @@ class ServerRoute:
                 return NoServers(str(error))
 
 
+class NoRoute:
+    """The route of an agent in a cluster without servers."""
+
+    def __init__(self, datacenter: str) -> None:
+        self._datacenter = datacenter
+
+    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:  # noqa: ARG002
+        """List this data centre as the only one; raise `ServersNeeded` for all other requests."""
+        if isinstance(request, Datacenters):
+            return (Datacenter(name=self._datacenter, distance=0.0, servers=()),)
+        raise ServersNeeded(
+            "this request needs servers, and this agent is serverless: it offers services, but no "
+            "KV store, sessions or locks. Nothing was done; start servers to use them"
+        )
+
+
 def shuffled(addresses: Iterable[Address], random: Random) -> list[Address]:
     """Return the addresses in random order, so that agents spread over the servers."""
     found = list(addresses)
@@ -242,7 +270,7 @@ class Forwarder:
         if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
             leader = await self._hint.for_write(self._current)
         while True:
-            error = NoServers("no server is known: see that this agent has joined a cluster")
+            error = NoServers(NO_SERVER)
             if trio.current_time() >= self._until:
                 self._current, self._until = None, inf
             for address in self._in_order(leader or self._current):

@@ -27,7 +27,7 @@ from catalog.values.limits import (
     check_value,
     clip,
 )
-from catalog.values.model import CheckState, Coordinate, Node, Service, Session, Status
+from catalog.values.model import RAFT, CheckState, Coordinate, Node, Service, Session, Status
 from catalog.values.prepared_queries import PreparedQuery
 from catalog.values.results import Applied, Reason, Refusal, Value
 from catalog.values.transactions import (
@@ -126,6 +126,11 @@ class RegisterService:
     keep_checks: bool = field(default=False, kw_only=True, validator=instance_of(bool))
     """Keep the checks that the service has, and ignore those of `service`: for callers that only
     know the description of a service, such as a failover script that changes its tags."""
+
+    @service.validator
+    def _check_replication(self, _attribute: object, value: Service) -> None:
+        if value.replication != RAFT:
+            raise ValueError("a service with gossip replication must be registered with its agent")
 
 
 @frozen

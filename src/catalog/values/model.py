@@ -52,8 +52,11 @@ from catalog.values.limits import (
 )
 
 __all__ = [
+    "GOSSIP",
     "GOSSIP_CHECK",
     "KEPT_OUTPUT",
+    "RAFT",
+    "REPLICATIONS",
     "AliasCheck",
     "Behaviour",
     "Change",
@@ -117,6 +120,10 @@ class ServiceAddress:
 
 
 EVEN = Weights()
+
+RAFT = "raft"
+GOSSIP = "gossip"
+REPLICATIONS = (RAFT, GOSSIP)
 PASSING = Status.PASSING
 
 
@@ -165,6 +172,14 @@ class Service:
     modify_index: int = field(default=0, eq=False)
     """When the service itself was registered and last changed, its checks not included. The
     registry sets both, and ignores them when it compares services."""
+    replication: str = field(default=RAFT, kw_only=True)
+    """`raft`: the servers store the instance, which needs a majority of them. `gossip`: its agent
+    publishes it to all agents, which needs no server; see docs/guarantees.md."""
+
+    @replication.validator
+    def _check_replication(self, _attribute: Attribute[Any], value: object) -> None:
+        if value not in REPLICATIONS:
+            raise ValueError(f"Service.replication must be 'raft' or 'gossip', not {value!r}")
 
     @checks.validator
     def _check_checks(self, _attribute: Attribute[Any], value: tuple[Check, ...]) -> None:

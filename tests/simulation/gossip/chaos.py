@@ -319,7 +319,7 @@ class Chaos:
         tombstone = self.world.config.tombstone_time
         if tombstone > TOMBSTONE * self.period:
             return
-        self.world.run(tombstone + self.period)
+        self.world.run(tombstone / (1 - self.world.drift) + self.period)
         for _ in range(int(REST)):
             for host in self.world.up():
                 ghosts = sorted(n for n in self._list(host) if not self.world.hosts[n].up)

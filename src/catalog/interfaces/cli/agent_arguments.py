@@ -64,6 +64,11 @@ def _add_server_flags(agent: argparse.ArgumentParser) -> None:
         "--server", action="store_true", help="run a server, which takes part in Raft"
     )
     agent.add_argument(
+        "--serverless",
+        action="store_true",
+        help="the cluster has no servers: services spread by gossip; no keys, sessions or locks",
+    )
+    agent.add_argument(
         "--bootstrap-expect",
         type=count,
         metavar="N",

@@ -177,7 +177,13 @@ Ends with status 1 where a check fails; leaves no process and no file.
         default=3,
         help="how many, in each data centre (default: %(default)s)",
     )
-    demo.add_argument(
+    story = demo.add_mutually_exclusive_group()
+    story.add_argument(
+        "--partition",
+        action="store_true",
+        help="instead: split a cluster without servers, use both sides, and heal it",
+    )
+    story.add_argument(
         "--datacenters",
         type=int,
         choices=(1, 2, 3),

@@ -16,6 +16,7 @@ def run(options: argparse.Namespace) -> int:
             seconds=options.seconds,
             servers=options.servers,
             datacenters=options.datacenters,
+            partition=options.partition,
             json=options.json,
             keep=options.keep,
             stay=options.stay,

@@ -52,6 +52,7 @@ def instance(value: Instance) -> dict[str, Any]:
         "port": value.service.port,
         "tags": list(value.service.tags),
         "meta": dict(value.service.meta),
+        "replication": value.service.replication,
         "status": value.status.value,
         "checks": [_check(state) for state in value.checks],
         "node_health": None if value.node_health is None else _check(value.node_health),

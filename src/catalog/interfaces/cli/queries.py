@@ -16,7 +16,7 @@ from catalog.values.model import CheckState, Instance, Status
 
 __all__ = ["INSTANCE_HEADER", "consistency", "instance_row", "output_line", "reason", "run"]
 
-INSTANCE_HEADER = ("id", "node", "address", "status", "tags")
+INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")
 OUTPUT_CHARS = 120
 """Characters of a check's output in a table; `--json` has all of them."""
 
@@ -153,7 +153,7 @@ def instance_row(one: Instance) -> tuple[str, ...]:
     """Return an instance as a row under `INSTANCE_HEADER`."""
     tags = " ".join(one.service.tags)
     address = f"{one.address}:{one.service.port}" if one.service.port else one.address
-    return (one.service.id, one.node.name, address, one.status.value, tags)
+    return (one.service.id, one.node.name, address, one.status.value, one.service.replication, tags)
 
 
 async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:

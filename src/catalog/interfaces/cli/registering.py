@@ -59,6 +59,7 @@ def _described(options: argparse.Namespace) -> tuple[Service, ...]:
             tags=options.tag,
             meta=dict(options.meta),
             checks=_checks(options),
+            replication=options.replication,
         )
     except (TypeError, ValueError) as error:
         raise Failure(f"services register: {sentence(error)}", USAGE) from None

@@ -215,6 +215,7 @@ def _from_flags(options: argparse.Namespace) -> catalog.AgentConfig:
         places: dict[str, Any] = {
             "datacenter": options.datacenter,
             "cluster": options.cluster,
+            "serverless": options.serverless,
             "bind_wan": options.bind_wan,
             "advertise_wan": options.advertise_wan,
             "retry_join_wan": tuple(options.retry_join_wan),

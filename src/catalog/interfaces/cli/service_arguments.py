@@ -99,6 +99,12 @@ def _add_registration(register: argparse.ArgumentParser) -> None:
     register.add_argument("--id", default="", help="(default: the name)")
     register.add_argument("--address", default="", metavar="HOST", help="(default: the node's)")
     register.add_argument("--port", type=index, default=0)
+    register.add_argument(
+        "--replication",
+        choices=("raft", "gossip"),
+        default="raft",
+        help="raft is consistent; gossip works without servers (default: %(default)s)",
+    )
     register.add_argument("--tag", action="append", default=[], help="may be repeated")
     register.add_argument(
         "--meta",

@@ -20,7 +20,8 @@ from attrs import frozen
 import catalog
 from catalog.interfaces.cli.exit_status import DONE, FAILED, Failure, sentence
 from catalog.interfaces.demo.cluster import Cluster
-from catalog.interfaces.demo.display import choose, showing
+from catalog.interfaces.demo.display import Lines, choose, showing
+from catalog.interfaces.demo.partition_story import PartitionStory
 from catalog.interfaces.demo.processes import SIGNALS, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, Summary
 from catalog.interfaces.demo.story import Story
@@ -32,7 +33,7 @@ __all__ = ["Options", "run"]
 REST_SECONDS = 45.0
 """The time limit for the whole demo, excluding the load phase."""
 WAN_REST_SECONDS = 80.0
-"""The same where there are several data centres."""
+"""The same where there are several data centres, or a partition."""
 
 
 @frozen
@@ -43,6 +44,7 @@ class Options:
     servers: int = 3
     """The number of servers in each data centre."""
     datacenters: int = 1
+    partition: bool = False
     json: bool = False
     keep: Path | None = None
     stay: bool = False
@@ -55,14 +57,14 @@ def run(options: Options) -> int:
         Failure: a package is missing or the directory cannot be used; nothing was started.
 
     """
-    if importlib.util.find_spec("httpx") is None:
+    if not options.partition and importlib.util.find_spec("httpx") is None:
         raise Failure("demo: its HTTP checks need httpx: pip install 'quorumkit[checks]'")
     return trio.run(_main, options)
 
 
 async def _main(options: Options) -> int:
     scene = Scene()
-    display = choose(quiet=options.json)
+    display = Lines() if options.partition and not options.json else choose(quiet=options.json)
     interruption: signal.Signals | None = None
     with trio.open_signal_receiver(*SIGNALS) as signals:
         try:
@@ -92,10 +94,12 @@ async def _main(options: Options) -> int:
 
 async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
     several = options.datacenters > 1
-    limit = options.seconds + (WAN_REST_SECONDS if several else REST_SECONDS)
+    limit = options.seconds + (WAN_REST_SECONDS if several or options.partition else REST_SECONDS)
     with trio.move_on_after(limit) as scope:
         async with trio.open_nursery() as nursery:
-            if several:
+            if options.partition:
+                await PartitionStory(scene, supervisor, nursery).play()
+            elif several:
                 sizes = options.datacenters, options.servers
                 await WanStory(scene, supervisor, nursery, *sizes, options.seconds).play()
             else:
@@ -114,7 +118,12 @@ async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
 
 def verdict(summary: Summary, keep: Path | None) -> list[str]:
     """Return the summary as lines for people."""
-    if summary.ok:
+    if summary.ok and summary.agreed_after_s is not None:
+        lines = [
+            "",
+            f"ok: both sides kept working, and agreed after {summary.agreed_after_s:.2f} s",
+        ]
+    elif summary.ok:
         count, seconds = summary.acknowledged_writes, summary.seconds
         lines = ["", f"ok: {count:,} writes acknowledged, none lost, in {seconds:.0f} s"]
         lines += [
@@ -139,7 +148,8 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
 
 def _conclude(options: Options, scene: Scene, interruption: signal.Signals | None) -> int:
     summary = scene.summary
-    summary.datacenters, summary.servers = options.datacenters, options.servers
+    if not options.partition:
+        summary.datacenters, summary.servers = options.datacenters, options.servers
     summary.seconds = scene.elapsed
     summary.acknowledged_writes = scene.acknowledged
     summary.ok = not summary.failed

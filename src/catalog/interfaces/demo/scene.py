@@ -78,6 +78,10 @@ class Summary:
     """Whether each data centre, cut off from all others, acknowledged writes and answered reads."""
     wan_heal_s: float | None = None
     """From the end of the cut until each could read what the others wrote meanwhile."""
+    found_on_both_sides: bool | None = None
+    """With `--partition`: true if each side found the instance that it registered in the split."""
+    agreed_after_s: float | None = None
+    """From the end of that split until all agents found exactly the registered instances."""
     consumer_calls: int = 0
     consumer_errors: int = 0
     seconds: float = 0.0

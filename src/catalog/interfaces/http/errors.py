@@ -19,6 +19,7 @@ from catalog.errors import (
     NotRegistered,
     PermissionDenied,
     Refused,
+    ServersNeeded,
 )
 from catalog.values.results import Refusal
 
@@ -52,6 +53,8 @@ def http_error_of(error: CatalogError | ValueError | TypeError) -> HttpError:
             return HttpError(401, str(error))
         case Refused() if error.applied.refusal is Refusal.DENIED:
             return HttpError(403, str(error))
+        case ServersNeeded():
+            return HttpError(501, str(error))
         case NoLeader():
             return HttpError(500, NO_LEADER)
         case NoServers():

@@ -20,7 +20,7 @@ def _names(text: str) -> frozenset[str]:
 
 SERVICE: Final = _names(
     "Kind ID Name Service Tags Meta Address Port Ports SocketPath TaggedAddresses Weights "
-    "EnableTagOverride Check Checks Proxy Connect Locality AI ContentHash"
+    "EnableTagOverride Check Checks Proxy Connect Locality AI ContentHash Replication"
 )
 CHECK: Final = _names(
     "ID CheckID Name Notes Status ServiceID TTL Interval Timeout HTTP Header Method Body "

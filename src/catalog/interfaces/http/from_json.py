@@ -29,7 +29,7 @@ from catalog.values.checks import (
     TtlCheck,
     UdpCheck,
 )
-from catalog.values.model import CheckState, Node, Service, ServiceAddress, Weights
+from catalog.values.model import RAFT, CheckState, Node, Service, ServiceAddress, Weights
 
 __all__ = [
     "check_of",
@@ -113,6 +113,7 @@ def service_of(fields: Fields) -> Service:
         },
         enable_tag_override=fields.flag("EnableTagOverride"),
         kind=fields.text("Kind"),
+        replication=fields.text("Replication") or RAFT,
         extensions=_extensions(fields, SERVICE_EXTENSIONS),
     )
 

@@ -49,6 +49,8 @@ class Options:
     """A filter expression; empty: everything passes."""
     near: str | None = None
     node_meta: Mapping[str, str] = field(factory=dict, hash=False)
+    replication: str = ""
+    """See `Read.replication`."""
     pretty: bool = False
     token: str = field(default="", repr=False)
     """The secret of the client's token; empty: it presents none."""
@@ -71,6 +73,9 @@ def read_options(params: QueryParams, headers: Headers) -> Options:
             raise ValueError(
                 f'Invalid query parameter: "{name}" - {feature} are a Consul Enterprise feature'
             )
+    replication = params.get("replication", "")
+    if replication not in ("", "raft", "gossip"):
+        raise ValueError(f"Invalid replication: {replication[:40]!r} is neither raft nor gossip")
     max_stale = params.get("max_stale")
     index = params.get("index")
     return Options(
@@ -85,6 +90,7 @@ def read_options(params: QueryParams, headers: Headers) -> Options:
         filter=params.get("filter", ""),
         near=params.get("near") or None,
         node_meta=dict(_pair(text) for text in params.getlist("node-meta")),
+        replication=replication,
         pretty="pretty" in params,
         token=_token(params, headers),
     )

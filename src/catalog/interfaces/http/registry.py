@@ -44,6 +44,7 @@ async def read(call: Call, request: Read[T]) -> tuple[T, dict[str, str]]:
             wanted,
             consistency=Consistency.STALE if options.stale else Consistency.DEFAULT,
             max_stale=options.max_stale,
+            replication=options.replication,
             after=options.index or None,
             wait=max(options.wait * spread, INTERVAL_SECONDS_MIN),
         )

@@ -18,6 +18,7 @@ from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http.durations import format_duration, nanoseconds
 from catalog.values.checks import Check, Probe
 from catalog.values.model import (
+    RAFT,
     CheckState,
     Coordinate,
     Instance,
@@ -137,6 +138,7 @@ SERVICE_FIELDS: Final = {
     "TaggedAddresses": {ANY_KEY: {"Address": str, "Port": int}},
     "Weights": {"Passing": int, "Warning": int},
     "EnableTagOverride": bool,
+    "Replication": str,
     "Proxy": {
         "DestinationServiceName": str,
         "DestinationServiceID": str,
@@ -164,6 +166,8 @@ def service(one: Service) -> Json:
         "Weights": {"Passing": one.weights.passing, "Warning": one.weights.warning},
         "EnableTagOverride": one.enable_tag_override,
     }
+    if one.replication != RAFT:  # Consul has no such field
+        found["Replication"] = one.replication
     if one.tagged_addresses:
         found["TaggedAddresses"] = {
             tag: {"Address": other.address, "Port": other.port}

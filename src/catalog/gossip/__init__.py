@@ -1,0 +1,4 @@
+"""Services with `replication="gossip"`, which need no server.
+
+local registrations → publisher → `rumor` records → view of each agent → reads ← servers
+"""

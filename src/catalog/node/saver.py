@@ -1,0 +1,62 @@
+"""Writes the registrations of an agent to its disk; concurrent changes share one write."""
+
+from __future__ import annotations
+
+import trio
+
+from catalog.errors import CatalogError, ProtocolError
+from catalog.node.local import LocalState
+from catalog.node.persistence import SAVE_SECONDS, Record
+
+
+class Saver:
+    """Saves one `LocalState`; without a `record` it does nothing."""
+
+    def __init__(self, local: LocalState, record: Record | None) -> None:
+        self.local = local
+        self.record = record
+        self.version = self._saved = 0
+        """Counts changes that survive the agent; the second is the version on the disk."""
+        self._saving = trio.Lock()
+
+    async def save(self) -> None:
+        """Return when the registrations are on the agent's disk as they are now.
+
+        Raises:
+            CatalogError: they cannot be written; they are written with the next change.
+
+        """
+        record, wanted = self.record, self.version
+        if record is None:
+            return
+        async with self._saving:
+            if self._saved >= wanted:
+                return
+            version, kept = self.version, self.local.kept()
+            try:
+                await trio.to_thread.run_sync(record.save, kept)
+            except (OSError, ProtocolError) as error:
+                raise CatalogError(
+                    f"{record.path} cannot be written: {error}. The change is in effect until this "
+                    f"agent stops, and lost after its next start: correct the cause, and repeat "
+                    f"the request"
+                ) from error
+            self._saved = version
+
+    async def _save_results(self, record: Record) -> None:
+        """Save the results of checks regularly, so that they survive a restart."""
+        while True:
+            await trio.sleep(SAVE_SECONDS)
+            local = self.local
+            results = local.results(now=trio.current_time()) if local.reported else None
+            local.reported = False
+            await trio.to_thread.run_sync(record.save_results, results)
+
+    async def run(self) -> None:
+        """Save the results of checks until cancelled, and once more at the end."""
+        try:
+            if self.record is not None:
+                await self._save_results(self.record)
+        finally:
+            if self.record is not None:
+                self.record.save_results(self.local.results(now=trio.current_time()))
