@@ -18,6 +18,7 @@ BENCHMARKS = {
     "sessions": "what exactly-once costs a command",
     "facades": "callers that are tasks of asyncio, or threads, beside tasks of trio",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
+    "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",

@@ -99,7 +99,8 @@ class Config:
 
     reconnect_interval: float = 10.0
     """Time between two attempts to reach a failed member or a lost seed. A member that is all
-    alone tries at every probe interval."""
+    alone tries at every probe interval. For 60 intervals after a failure, attempts are four times
+    as frequent."""
 
     stream_timeout: float = 10.0
     """Timeout of one request over TCP, including the time to connect."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 import re
 import sys
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -36,7 +37,7 @@ from rumor.core.state import State
 from rumor.core.suspicion import Suspicion
 from rumor.core.swim import Swim
 from tests.sabotage.rows import Named, Row, Verdict, broken
-from tests.simulation.gossip import run
+from tests.simulation.gossip import Report, run
 from tests.simulation.gossip.scenarios.isolation import measure
 
 SEEDS_MAX = 60
@@ -53,13 +54,14 @@ class Chaos:
     """A regular expression for the names of these invariants."""
     first: int = 0
     """The first seed. Rows that need a rare mix of faults begin near a seed that has it."""
+    simulate: Callable[..., Report] = run
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(1, SEEDS_MAX + 1):
-                violations = run(self.first + count - 1, periods=PERIODS).violations
+                violations = self.simulate(self.first + count - 1, periods=PERIODS).violations
                 if violations:
                     promise = violations[0].promise
                     caught = re.fullmatch(self.promises, promise) is not None

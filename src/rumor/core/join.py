@@ -52,6 +52,14 @@ PARALLEL = 8
 PARALLEL_UNKNOWN = 32
 """Addresses of all seeds that :func:`reconnect` tries at the same time."""
 
+RECENT_INTERVALS = 60
+RECENT_SPEEDUP = 4
+"""For so many reconnect intervals after a failure, attempts are so many times as frequent."""
+
+FOLLOW_UP_INTERVALS = 2
+"""Gossip intervals between a successful attempt and a second exchange. The first one tells the
+members on each side that they count as dead, and the second one brings back their refutations."""
+
 Contact = tuple[Address, Name | None]
 
 
@@ -136,6 +144,10 @@ def on_reply(state: State, ticket: int, reply: Reply) -> None:
         _end_request(state, request, has_answered=False)
     elif not continue_exchange(state, request, reply):
         state.has_joined |= request.reader is None
+        if request.timer is Due.RECONNECT and state.reconnected is None and not state.has_left:
+            state.reconnected = request.to, request.reader
+            pause = FOLLOW_UP_INTERVALS * state.config.gossip_interval
+            state.schedule.set((Due.FOLLOW_UP, 0), state.now + pause)
         _end_request(state, request, has_answered=True)
 
 
@@ -184,6 +196,8 @@ def reconnect(state: State) -> None:
     """
     config, others = state.config, state.members.others
     interval = config.reconnect_interval if others else config.probe_interval
+    if others and state.members.died_since(state.now - RECENT_INTERVALS * interval):
+        interval /= RECENT_SPEEDUP
     state.schedule.set((Due.RECONNECT, 0), state.now + min(interval, config.reconnect_interval))
     if state.random.random() * others < 1:
         state.effects.append(ResolveSeeds())
@@ -191,6 +205,13 @@ def reconnect(state: State) -> None:
     state.random.shuffle(chosen)
     for name in chosen[: max(0, PARALLEL - _reconnects(state, to_seeds=False))]:
         _contact(state, (state.members.view[name].address, name))
+
+
+def follow_up(state: State) -> None:
+    """Compare lists once more with the member that an attempt to reconnect has reached."""
+    contact, state.reconnected = state.reconnected, None
+    assert contact is not None
+    send_request(state, *contact, first_request(state))
 
 
 def _contact_unknown(state: State, contacts: list[Contact]) -> None:

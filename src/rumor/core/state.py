@@ -62,6 +62,7 @@ class Due(IntEnum):
     GOSSIP = auto()
     COMPARE = auto()
     RECONNECT = auto()
+    FOLLOW_UP = auto()
     REAP = auto()
     JOIN = auto()
     LEAVE = auto()
@@ -233,6 +234,8 @@ class State:
     """Checksums of the seeds."""
     has_joined: bool = False
     """True once a seed has led to another member."""
+    reconnected: tuple[Address, Name | None] | None = None
+    """The target of the timer ``FOLLOW_UP``."""
     pending_requests: dict[int, PendingRequest] = field(factory=dict)
     pending_joins: dict[int, PendingJoin] = field(factory=dict)
     pending_leave: PendingLeave | None = None

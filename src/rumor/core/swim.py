@@ -391,6 +391,8 @@ def _on_timer(state: State, timer: Timer) -> None:
             anti_entropy.compare_soon(state)
         case (Due.RECONNECT, _):
             join.reconnect(state)
+        case (Due.FOLLOW_UP, _):
+            join.follow_up(state)
         case (Due.REAP, str(name)):
             updates.reap(state, name)
         case (Due.JOIN, int(tag)):

@@ -50,6 +50,7 @@ from rumor.core.messages import (
     UserEvent,
     Version,
 )
+from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
 from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
 from rumor.wire.codec import LENGTH_BYTES, Wire, decode_meta, encode, encode_meta, label
 from rumor.wire.fields import NATURAL_MAX
@@ -110,7 +111,13 @@ queries = st.builds(
     st.lists(st.tuples(names, names), max_size=2).map(tuple),
 ).filter(lambda query: query.size <= QUERY_BYTES_MAX)
 ihaves = st.builds(IHave, naturals, names, naturals, naturals)
-items: st.SearchStrategy[GossipItem] = st.one_of(updates, user_events, queries, ihaves)
+stamp = (names, naturals, naturals)
+values = st.none() | st.binary(max_size=40)
+record_items = st.builds(RecordVersion, *stamp) | st.builds(RecordChange, *stamp, names, values)
+deltas = st.builds(RecordDelta, *stamp, naturals, st.tuples(st.tuples(names, naturals, values)))
+items: st.SearchStrategy[GossipItem] = st.one_of(
+    updates, user_events, queries, ihaves, record_items
+)
 peers = st.one_of(
     st.builds(
         Peer, names, addresses, naturals, st.sampled_from([Health.ALIVE, Health.LEFT]), metas
@@ -127,6 +134,7 @@ pushes = st.builds(
     st.lists(user_events | queries, max_size=3).map(tuple),
     st.lists(event_keys, max_size=3).map(tuple),
     naturals,
+    st.lists(deltas, max_size=1).map(tuple),
 )
 exchanges = st.builds(Compare, st.binary(min_size=16, max_size=16)) | pushes
 requests: st.SearchStrategy[Request] = st.one_of(

@@ -175,3 +175,13 @@ def test_a_directory_that_is_in_use_is_not_touched(tmp_path: Path) -> None:
     assert done.stderr.startswith("catalog: demo: the directory")
     assert done.stderr.count("\n") == 1
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
+
+
+def test_both_sides_of_a_partition_work_and_then_agree(environment: Mapping[str, str]) -> None:
+    """`--partition` needs no server."""
+    line = demo("--partition", "--json")
+    done = subprocess.run(line, env=environment, capture_output=True, timeout=120, check=False)
+    summary = json.loads(done.stdout)
+
+    assert (0, b"", True) == (done.returncode, done.stderr, summary["found_on_both_sides"])
+    assert summary["agreed_after_s"] is not None

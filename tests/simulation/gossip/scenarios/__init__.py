@@ -11,6 +11,7 @@ from tests.simulation.gossip.scenarios.isolation import isolation
 from tests.simulation.gossip.scenarios.join import join
 from tests.simulation.gossip.scenarios.lifeguard import lifeguard
 from tests.simulation.gossip.scenarios.partition import partition
+from tests.simulation.gossip.scenarios.records import records
 from tests.simulation.gossip.scenarios.result import Gate, Result
 from tests.simulation.gossip.scenarios.scale import scale
 from tests.simulation.gossip.scenarios.swim import swim
@@ -23,6 +24,7 @@ SCENARIOS: dict[str, Callable[..., Result]] = {
     "events": events,
     "partition": partition,
     "isolation": isolation,
+    "records": records,
     "swim": swim,
     "coordinates": coordinates,
     "scale": scale,

@@ -1,0 +1,29 @@
+"""Published records keep their invariants under faults, and the simulator notices broken rules."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sabotage.records import ROWS
+from tests.simulation.gossip.record_chaos import run
+from tests.simulation.gossip.scenarios import SCENARIOS
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_invariant_of_records_is_violated(seed: int) -> None:
+    """Members publish during partitions, loss, restarts and suspensions, with drifting clocks."""
+    report = run(seed, nodes=4, periods=60)
+    assert [] == [str(finding) for finding in report.violations]
+    assert report.happenings["records changed"] > 100
+
+
+@pytest.mark.parametrize("name", ROWS)
+def test_the_simulator_notices(name: str) -> None:
+    """Each broken rule violates the invariant that depends on it."""
+    assert [] == [verdict for verdict in ROWS[name].verdicts() if not verdict.caught]
+
+
+def test_changes_converge_and_idle_records_cost_nothing() -> None:
+    """The measurement runs with few members."""
+    result = SCENARIOS["records"](nodes=8)
+    assert result.ok, result.as_text()
