@@ -106,6 +106,7 @@ def main() -> None:
                     assert all(platform.ask(name, "GET", "kv/key") for name in names)
             finally:
                 platform.stop(names)
+                subprocess.run(["umount", "/etc/hosts"], check=True)
 
 
 if __name__ == "__main__":

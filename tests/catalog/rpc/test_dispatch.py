@@ -104,6 +104,12 @@ def test_few_requests_about_one_agent_can_be_forwarded():
         if kind.ANSWERER is Answerer.AGENT and kind.ANY_DATACENTER
     }
 
-    assert {"Members", "Info", "FireEvent", "Events", "ChangeKeys"} == {
-        kind.__name__ for kind in forwardable
-    }
+    assert {
+        "Members",
+        "Info",
+        "FireEvent",
+        "Events",
+        "ChangeKeys",
+        "GossipServices",
+        "InspectCluster",
+    } == {kind.__name__ for kind in forwardable}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from catalog.requests import handlers_of
+from catalog.requests import GossipServices, Reply, handlers_of
 from catalog.server.replica import Replica
 from catalog.server.subscriptions import Subscriptions
 from catalog.state.watch import WatchedRegistry
@@ -55,6 +55,9 @@ class LocalReplica:
     async def __call__(self, request):
         self.requests.append(request)
         await trio.sleep(0.01)
+        if isinstance(request, GossipServices):
+            await trio.sleep(request.patience)
+            return Reply((), 1)
         answer = None
         if self._error is None:
             async with trio.open_nursery() as nursery:

@@ -82,7 +82,7 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Ne
                 empty = () if rows else (f"no instance of {name} yet",)
                 yield News(value, empty, INSTANCE_HEADER, rows, first=True)
                 continue
-            service, node, address, status, _tags = instance_row(news.instance)
+            service, node, address, status, *_ = instance_row(news.instance)
             line = f"{news.kind.value:<7}  {service} on {node} at {address}: {status}"
             if why := reason(news.instance):
                 line += f": {why}"

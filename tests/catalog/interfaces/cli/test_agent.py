@@ -133,7 +133,7 @@ async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None
     found.pop(SERVERS, None)  # the leader writes it when it gets round to it
     assert found == {"sick": [], "web": ["blue"]}
     row = (await run("lookup", "web"))[1].splitlines()[1]
-    assert row.split() == ["web", "n1", f"{HOST}:8080", "passing", "blue"]
+    assert row.split() == ["web", "n1", f"{HOST}:8080", "passing", "raft", "blue"]
     assert (0, "no healthy instance of sick\n", "") == await run("lookup", "sick")
     found = json.loads((await run("lookup", "sick", "--all", "--json"))[1])
     assert [one["status"] for one in found["instances"]] == ["critical"]
