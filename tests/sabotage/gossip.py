@@ -234,7 +234,7 @@ def suspicions_end_during_suspension(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(isolation, "on_late_step", nothing)
 
 
-@broken(Absences("isolated", 20))
+@broken(named("test_isolation.py::test_suspects_have_their_time_again_after_an_isolation"))
 def suspicions_end_during_isolation(patch: pytest.MonkeyPatch) -> None:
     """A member reports failures at the end of its isolation, before others can refute."""
     patch.setattr(isolation, "on_message", nothing)

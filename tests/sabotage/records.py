@@ -13,8 +13,14 @@ from rumor.core import records, updates
 from rumor.core.members import LIVE
 from rumor.core.record_set import RecordChange, RecordDelta, RecordSet
 from tests.sabotage.gossip import Chaos, nothing
-from tests.sabotage.rows import Row, broken
+from tests.sabotage.rows import Named, Row, broken
 from tests.simulation.gossip import record_chaos
+
+STAYS_DELETED = (
+    "tests/rumor/core/test_records.py::"
+    "test_a_deleted_key_stays_deleted_when_its_owner_fails_and_returns"
+)
+"""The simulator needs too many seeds to find a slower member at this moment."""
 
 simulated = partial(Chaos, simulate=partial(record_chaos.run, nodes=3))
 
@@ -42,7 +48,7 @@ def delta_deletes_nothing(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(RecordSet, "merge", sabotaged)
 
 
-@broken(simulated("RecordOrder"))
+@broken(Named(STAYS_DELETED, rows="tests.sabotage.records"))
 def version_forgotten_with_the_copy(patch: pytest.MonkeyPatch) -> None:
     """After a false failure an older state is accepted, so deleted records reappear."""
     patch.setattr(records, "_floor", lambda *_: 0)
@@ -55,14 +61,14 @@ def records_outlive_a_failure(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE and drop(*args))
 
 
-@broken(simulated("RecordOwner"))
+@broken(simulated("RecordOwner", first=10))
 def records_outlive_a_restart(patch: pytest.MonkeyPatch) -> None:
     """The records of a process stay when another one has replaced it."""
     drop = records.on_member
     patch.setattr(records, "on_member", lambda *args: args[2].health in LIVE or drop(*args))
 
 
-@broken(simulated("RecordConvergence"))
+@broken(simulated("RecordConvergence", first=9))
 def no_anti_entropy_for_records(patch: pytest.MonkeyPatch) -> None:
     """Exchanges leave out records, so a member that missed a change never gets it."""
     patch.setattr(records, "compare", lambda *_: ((), ()))
