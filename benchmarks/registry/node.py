@@ -25,7 +25,7 @@ import trio
 import catalog
 from benchmarks.node import Load, read_commands, say
 from catalog import Agent, AgentConfig, Consistency
-from catalog.interfaces.cli.memory import keep_trimming
+from catalog.interfaces.cli.memory import keep_trimming, tune_collector
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
 from catalog.interfaces.http.server import serve_http
@@ -105,6 +105,7 @@ def main() -> None:
     parser.add_argument("--http", default="", help="ports for HTTP, one for each id")
     parser.add_argument("--client", default="", help="be a client agent, and listen there")
     logging.basicConfig(level=logging.ERROR)
+    tune_collector()  # as `catalog agent` does
     trio.run(serve, parser.parse_args())
 
 
