@@ -34,6 +34,7 @@ from catalog.agent import Agent, Parts
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.config.tls import Trust
 from catalog.errors import AgentFailed, StartError
+from catalog.gossip.overview import MergedOverview
 from catalog.gossip.publisher import Publisher
 from catalog.gossip.reads import READS, MergedReads
 from catalog.gossip.view import GossipView
@@ -49,7 +50,7 @@ from catalog.node.persistence import open_record
 from catalog.node.problems import ProblemReports
 from catalog.node.raft_cluster import RaftCluster
 from catalog.node.user_events import UserEvents
-from catalog.requests import handlers_of
+from catalog.requests import Overview, handlers_of
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, LeaderHint, NoRoute, Route, ServerRoute, shuffled
 from catalog.rpc.network import Network
@@ -289,7 +290,9 @@ def _start_gossip_services(parts: Parts) -> None:
         serverless=serverless,
     )
     parts.registrations.publisher = publisher
-    parts.dispatcher.overlays = dict.fromkeys(READS, reads.read)
+    servers = None if serverless else parts.dispatcher.route
+    merged = MergedOverview(view, parts.agents, servers, parts.access.reader, parts.wall_clock)
+    parts.dispatcher.overlays = {**dict.fromkeys(READS, reads.read), Overview: merged.overview}
     parts.nursery.start_soon(view.run)
     parts.nursery.start_soon(publisher.run)
 

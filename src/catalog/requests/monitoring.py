@@ -107,6 +107,8 @@ class OverviewReport:
     """The last election or change of the Raft configuration."""
     operator: bool
     """True if the caller may also ask for `Health`."""
+    serverless: bool = False
+    """True if the cluster has no servers on purpose, and so no leader and no history."""
 
 
 @request(needs=FILTERED)
@@ -121,6 +123,8 @@ class Overview(Request[OverviewReport]):
     overview, but not the log."""
     wait: float = field(default=5.0, converter=seconds, validator=check_interval)
     """The longest time to wait, in seconds."""
+    raft_only: bool = False
+    """Leave out the instances with gossip replication."""
 
     @property
     def patience(self) -> float:

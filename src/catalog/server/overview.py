@@ -9,7 +9,7 @@ from typing import Final
 from zlib import crc32
 
 import trio
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 from catalog.node.members import KnownAgents
 from catalog.requests import (
@@ -75,21 +75,21 @@ class OverviewServer:
                 hidden.add(name)
         services = [one for one in self._services(hidden) if may_read("service", one.name)]
         problems += self._flapping(now, may_read)
-        problems += [service_problem(one) for one in services if one.cause]
         events = (one for one in tables.timeline.latest() if is_visible(one, may_read))
-        return OverviewReport(
+        report = OverviewReport(
             self._version(),
             self._agents.me.metadata.datacenter,
             now,
             server.leader,
             server.term,
-            tuple(sorted(nodes, key=lambda one: -SEVERITY[one.status])),
-            tuple(sorted(services, key=lambda one: (not one.critical, not one.warning))),
-            tuple(sorted(problems, key=lambda one: -SEVERITY[one.status])[:PROBLEMS_MAX]),
+            tuple(nodes),
+            tuple(services),
+            tuple(problems),
             tuple(islice(events, EVENTS_SHOWN)),
             next(reversed(tables.timeline.events[HistoryKind.RAFT]), None),
             operator=may_read("operator", ""),
         )
+        return failing_first(report)
 
     def _version(self) -> str:
         server, index = self._replica.server, self._replica.registry.tables.timeline.index
@@ -133,10 +133,7 @@ class OverviewServer:
         name, health = view.node.name, self._health(view)
         if (agent := self._replica.registry.tables.timeline.agents.get(name)) is not None:
             yield from agent.problems
-        if health is MemberHealth.FAILED:
-            yield Problem("node", Status.CRITICAL, f"{name} has failed", NO_ANSWER, name)
-        elif health is MemberHealth.SUSPECT:
-            yield Problem("node", Status.WARNING, f"{name} may have failed", NO_ANSWER, name)
+        yield from member_problems(name, health)
         for state in view.checks:
             if state.status is not Status.PASSING:
                 text = f"node {name} is {state.status.value}"
@@ -178,6 +175,28 @@ class OverviewServer:
                 yield Problem("flapping", Status.WARNING, text, last.cause, service=last.service)
 
 
+def failing_first(report: OverviewReport) -> OverviewReport:
+    """Return an overview with sorted lists, and with a problem for each failing service."""
+    services = sorted(report.services, key=lambda s: (not s.critical, not s.warning, s.name))
+    problems = [one for one in report.problems if one.kind != "service"]
+    problems += [_service_problem(one) for one in services[:PROBLEMS_MAX] if one.cause]
+    return evolve(
+        report,
+        nodes=tuple(sorted(report.nodes, key=lambda one: -SEVERITY[one.status])),
+        services=tuple(services),
+        problems=tuple(sorted(problems, key=lambda one: -SEVERITY[one.status])[:PROBLEMS_MAX]),
+    )
+
+
+def member_problems(name: str, health: MemberHealth | None) -> list[Problem]:
+    """Return the problem of an agent that gossip suspects, or has declared failed."""
+    if health is MemberHealth.FAILED:
+        return [Problem("node", Status.CRITICAL, f"{name} has failed", NO_ANSWER, name)]
+    if health is MemberHealth.SUSPECT:
+        return [Problem("node", Status.WARNING, f"{name} may have failed", NO_ANSWER, name)]
+    return []
+
+
 def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
     """Return the summary of a service that has at least one instance."""
     counts = Counter(one.status for one in instances)
@@ -194,7 +213,7 @@ def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
     )
 
 
-def service_problem(one: ServiceSummary) -> Problem:
+def _service_problem(one: ServiceSummary) -> Problem:
     """Return the problem of a service with failing instances."""
     failing = one.warning + one.critical
     text = f"service {one.name}: {failing} of {failing + one.passing} instances failing"

@@ -114,8 +114,9 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
     while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
         height -= 1
     leader = f"leader {overview['leader']}" if overview["leader"] else "NO LEADER"
+    raft = "no servers" if overview["serverless"] else f"{leader}, term {overview['term']}"
     now = _local(overview["time_ms"], "%T")
-    lines = [f"{overview['datacenter']} at {now}: {leader}, term {overview['term']}"]
+    lines = [f"{overview['datacenter']} at {now}: {raft}"]
     for one in tables:
         cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
         lines += ["", *(one if len(one) <= height else cut)]

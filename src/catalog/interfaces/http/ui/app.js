@@ -39,7 +39,7 @@ function notice({ data, error, received }) {
   if (error && !data) return `There is no data yet. ${error.message}`;
   if (error)
     return html`This page is outdated: its data is from <${Time} ms=${received} />. ${error.message}`;
-  if (data && !data.leader)
+  if (data && !data.leader && !data.serverless)
     return "There is no leader. Nothing can be written, and the health of services may be outdated.";
 }
 

@@ -23,7 +23,7 @@ function Figures({ overview: { nodes, services, leader, term } }) {
   const sum = (status) => services.reduce((total, one) => total + one[status], 0);
   const share = (part, all) => `${part.toLocaleString()} of ${all.toLocaleString()}`;
   const figures = {
-    [`Leader in term ${term}`]: leader ?? "none",
+    [term ? `Leader in term ${term}` : "Leader"]: leader ?? "none",
     "Nodes without problems": share(
       nodes.filter((one) => one.status === "passing").length,
       nodes.length,
@@ -53,7 +53,7 @@ function Servers({ overview: { servers, raft_event, time_ms, operator } }) {
     lag === null || role === "leader" ? "–" : `${lag} ${lag === 1 ? "entry" : "entries"}`,
     contact === null || role === "leader" ? "–" : ago(contact),
   ];
-  return html`<${Panel} title="Servers" aside=${!operator && "The lag needs operator:read"}>
+  return html`<${Panel} title="Servers" aside=${servers.length > 0 && !operator && "The lag needs operator:read"}>
     <div role="status">
       ${change && html`<p class="notice"><${Time} ms=${change.time_ms} /> ${change.text}</p>`}
     </div>

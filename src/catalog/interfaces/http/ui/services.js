@@ -63,7 +63,7 @@ function Check({ check, events }) {
     <div>
       ${name}${" "}
       <span class="faint"
-        >${change ? html`${check.Status} since <${Time} ms=${change.time_ms} />` : "no recent change"}</span
+        >${change ? html`${check.Status} since <${Time} ms=${change.time_ms} />` : "no change in the history"}</span
       >
       ${(check.Output || check.Notes) && html`<pre>${check.Output || check.Notes}</pre>`}
     </div>
@@ -87,7 +87,8 @@ function Instances({ name, search, filter }) {
         ${name ? html`<b>${Service.ID}</b>` : html`<a href=${link("services", { name: Service.Service })}>${Service.ID}</a>`}`,
       html`<a href=${link("history", { node: Node.Node })}>${Node.Node}</a>`,
       html`<code>${endpoint(Service.Address || Node.Address, Service.Port)}</code>`,
-      html`<${Tags} tags=${Service.Tags} />`,
+      html`<${Tags} tags=${Service.Tags} />
+        ${Service.Replication && html`<span class="faint">${Service.Replication} replication</span>`}`,
       shown.length
         ? shown.map((check) => html`<${Check} check=${check} events=${events} />`)
         : html`<span class="faint">none</span>`,
