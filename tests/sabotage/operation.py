@@ -10,9 +10,10 @@ from quorum.core.messages import Members
 from quorum.core.state import State
 from quorum.machine.object_snapshot import ObjectSnapshots
 from quorum.testing.simulation import Faults
-from tests.sabotage.rows import Named, Scenario, Seeds, broken
+from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
 WIPES = {"faults": Faults(timed=("wiped disk", "leader cut off"), interval=1.0), "steps": 800}
+LEASED = {"leases": 1, "heartbeats": 1, "instant_disks": True}
 TWICE = {"faults": Faults(timed=("second bootstrap",))}
 
 
@@ -102,7 +103,10 @@ def impossible_message_processed(patch):
     patch.setattr(screening, "_problem", lambda *_: "")
 
 
-@broken(Scenario("lease", "a_failed_transfer_does_not_bring_the_lease_back"))
+@broken(
+    Orders("Leader Lease", 3, 8, {**LEASED, "transfers": 1, "timeouts": 0}),
+    Scenario("lease", "a_failed_transfer_does_not_bring_the_lease_back"),
+)
 def lease_after_failed_transfer(patch):
     """Uses its lease again when a transfer has timed out, although TimeoutNow may still arrive."""
     pursue = transfer.pursue
@@ -114,7 +118,10 @@ def lease_after_failed_transfer(patch):
     patch.setattr(transfer, "pursue", sabotaged)
 
 
-@broken(Scenario("lease", "a_voter_keeps_its_promise_in_a_term_that_it_learned_from_a_rejection"))
+@broken(
+    Orders("Leader Lease", 3, 11, LEASED),
+    Scenario("lease", "a_voter_keeps_its_promise_in_a_term_that_it_learned_from_a_rejection"),
+)
 def promise_ends_with_the_term(patch):
     """Forgets its promise to the leader when a third server tells it of a higher term."""
     has_leader = election._has_leader
