@@ -60,7 +60,7 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     async def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
         start = self.inner.ask
-        return succeeded(await self.callers.wait(lambda tell: start(command).then(tell)))
+        return succeeded(await self.callers.wait(lambda reply: start(command).then(reply)))
 
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function in the trio thread, between two commands, and return its result.

@@ -65,7 +65,7 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
     def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
         start = self.inner.ask
-        return succeeded(self.callers.wait(lambda tell: start(command).then(tell)))
+        return succeeded(self.callers.wait(lambda reply: start(command).then(reply)))
 
     def look(self, function: Callable[[], T]) -> T:
         """Call a function in the trio thread, between two commands, and return its result.

@@ -6,7 +6,7 @@ import logging
 from functools import partial
 from typing import Final
 
-from quorumkit.event_log import log_event
+from quorumkit import event_log
 
 
 def _add_prefix(record: logging.LogRecord) -> bool:
@@ -20,4 +20,4 @@ def _add_prefix(record: logging.LogRecord) -> bool:
 _logger = logging.getLogger("quorum")
 _logger.addFilter(_add_prefix)
 
-tell: Final = partial(log_event, _logger)
+log_event: Final = partial(event_log.log_event, _logger)

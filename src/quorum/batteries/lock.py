@@ -213,7 +213,7 @@ async def lead(
                 await work(token)
                 return
         except LeaseLost as lost:
-            tell(WARNING, "lease_lost", "%(error)s", error=str(lost))
+            log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
 
 
 async def _acquire(lock: _LockReference, holder: str, lease: float) -> tuple[int, float]:

@@ -71,7 +71,7 @@ RESULT_BYTES_MIN: Final = 1024
 
 
 @define(eq=False)
-class _Result:
+class _ResultSlot:
     """The cached, encoded result of a command; empty until the command is applied."""
 
     data: bytes = b""
@@ -89,7 +89,7 @@ class _Session:
     """The cluster time of its last request."""
     below: int = 1
     """The client has all results before this number."""
-    results: dict[int, _Result] = field(factory=dict)
+    results: dict[int, _ResultSlot] = field(factory=dict)
 
     @property
     def deadline(self) -> int:
@@ -109,11 +109,11 @@ class _Run:
     """Consecutive unwrapped commands that wait to be applied."""
 
     payloads: list[bytes] = field(factory=list)
-    keep: list[_Result | None] = field(factory=list)
+    keep: list[_ResultSlot | None] = field(factory=list)
     """The cache slot for each result; None for a command without a session."""
 
 
-_Answer: TypeAlias = Callable[[], Any]
+_DirectReply: TypeAlias = Callable[[], Any]
 """Produces a result without the state machine. It is called after earlier commands are applied."""
 
 
@@ -251,7 +251,7 @@ class Sessions:
         self._clock = image.clock
         self._sessions.clear()
         for row in image.rows:
-            results = {number: _Result(data) for number, data in row.results}
+            results = {number: _ResultSlot(data) for number, data in row.results}
             self._sessions[row.id] = _Session(row.ttl_ms, row.heard, row.below, results)
         self._list_deadlines()
 
@@ -267,7 +267,7 @@ class Sessions:
                 continue
             self._advance(entries.stamps[position])
             decision = self._receive(entries.first + position, payload)
-            if isinstance(decision, _Result):
+            if isinstance(decision, _ResultSlot):
                 run.payloads.append(payload[HEADER_BYTES:])
                 run.keep.append(decision)
             else:
@@ -297,7 +297,7 @@ class Sessions:
         run.payloads.clear()
         run.keep.clear()
 
-    def _remember(self, kept: _Result, answer: Any) -> Any:
+    def _remember(self, kept: _ResultSlot, answer: Any) -> Any:
         try:
             kept.data = encode(answer, bytes_max=self._limits.result_bytes_max)
         except ValueError as error:
@@ -307,7 +307,7 @@ class Sessions:
 
     # One request.
 
-    def _receive(self, index: Index, envelope: bytes) -> _Result | _Answer:
+    def _receive(self, index: Index, envelope: bytes) -> _ResultSlot | _DirectReply:
         """Handle an envelope; return a cache slot for a new command, or else a direct answer."""
         try:
             request, key, sequence, below = parse(envelope)
@@ -328,7 +328,7 @@ class Sessions:
             return _nothing
         return self._command(session, sequence)
 
-    def _command(self, session: _Session, sequence: int) -> _Result | _Answer:
+    def _command(self, session: _Session, sequence: int) -> _ResultSlot | _DirectReply:
         if sequence < session.below:
             return _forgotten
         # "If it receives a command whose serial number has already been executed, it responds
@@ -340,10 +340,10 @@ class Sessions:
         if sequence - session.below >= window:
             reason = f"number {sequence} is not within {window} from {session.below} on"
             return partial(Failed, f"{reason}; nothing was applied: wait for earlier results")
-        kept = session.results[sequence] = _Result()
+        kept = session.results[sequence] = _ResultSlot()
         return kept
 
-    def _open(self, index: Index, ttl_ms: int) -> _Answer:
+    def _open(self, index: Index, ttl_ms: int) -> _DirectReply:
         if len(self._sessions) == self._limits.sessions_max:
             self._sessions.popitem(last=False)
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)

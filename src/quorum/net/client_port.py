@@ -16,7 +16,7 @@ from typing import TypeAlias
 import trio
 
 from quorum.errors import ProtocolError, QuorumError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
@@ -69,7 +69,7 @@ class ClientPort:
         except (QuorumError, trio.TooSlowError) as error:
             text = "%(server)s closes the connection from a client: %(error)s"
             why = str(error) or "its handshake timed out"
-            tell(WARNING, "client_refused", text, server=self._server, error=why)
+            log_event(WARNING, "client_refused", text, server=self._server, error=why)
         except (OSError, trio.BrokenResourceError):
             pass  # clients may end at any time
         finally:

@@ -17,7 +17,7 @@ from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, NodeId
 from quorum.errors import QuorumError, WrongCluster
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.net.link import Receiver
 from quorum.net.wire import check_clusters
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
@@ -124,7 +124,7 @@ class MemoryLink:
             if peer.identity not in self._refused:
                 self._refused.add(peer.identity)
                 text = "%(server)s refuses messages from %(peer)s: %(error)s"
-                tell(WARNING, "refused", text, server=self.id, peer=peer.id, error=str(error))
+                log_event(WARNING, "refused", text, server=self.id, peer=peer.id, error=str(error))
             return False
         return True
 

@@ -23,7 +23,7 @@ from quorum.config import Config
 from quorum.core.effects import Send
 from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, Message, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.net import snapshot_transfer as transfer
 from quorum.net.client_port import ClientPort
 from quorum.net.connection import (
@@ -241,7 +241,7 @@ class TcpLinks:
         if await self.clients.take(raw):
             return
         if self._accepted >= CONNECTIONS_MAX:
-            tell(
+            log_event(
                 WARNING,
                 "connections_full",
                 "%(server)s has %(count)d connections, closes a new one",
@@ -273,7 +273,7 @@ class TcpLinks:
 
     def _log_closed(self, caller: str, why: str) -> None:
         text = "%(server)s closes the connection from %(peer)s: %(error)s"
-        tell(WARNING, "connection_closed", text, server=self.id, peer=caller, error=why)
+        log_event(WARNING, "connection_closed", text, server=self.id, peer=caller, error=why)
 
     async def _welcome(self, raw: trio.SocketStream) -> tuple[Stream, Hello, FrameReader]:
         ours = self._hello()
@@ -372,7 +372,7 @@ class TcpLinks:
                 stream, hello, reader = await self._connect(peer, Purpose.MESSAGES)
                 async with stream:
                     text = "%(server)s is connected to %(peer)s"
-                    tell(INFO, "connected", text, server=self.id, peer=peer.name)
+                    log_event(INFO, "connected", text, server=self.id, peer=peer.name)
                     await self._exchange_messages(stream, reader, peer, hello.identity)
             except (OSError, QuorumError) as error:
                 self._log_unreachable(peer, str(error))
@@ -396,7 +396,7 @@ class TcpLinks:
         if error != peer.logged_error:
             peer.logged_error = error
             text = "%(server)s cannot reach %(peer)s: %(error)s"
-            tell(WARNING, "unreachable", text, server=self.id, peer=peer.name, error=error)
+            log_event(WARNING, "unreachable", text, server=self.id, peer=peer.name, error=error)
 
     def _log_unknown(self, name: NodeId) -> None:
         """Log once that a server has neither a connection nor a known address."""

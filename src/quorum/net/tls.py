@@ -22,7 +22,7 @@ import trio
 from attrs import field, frozen
 
 from quorum.errors import ConfigError, ProtocolError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.net.connection import MAGIC, TLS_HANDSHAKE, SecureStream, read_magic, tune
 from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
@@ -67,7 +67,7 @@ class Tls:
             "the changed certificate %(certificate)s cannot be used, the old one stays: %(error)s"
         )
         file = str(self.certificate)
-        tell(WARNING, "certificate_not_renewed", text, certificate=file, error=str(error))
+        log_event(WARNING, "certificate_not_renewed", text, certificate=file, error=str(error))
 
     async def dial(self, stream: trio.SocketStream, name: str) -> SecureStream:
         """Encrypt as the dialler; raise `ProtocolError` unless the server called `name` answers."""

@@ -19,7 +19,7 @@ from patroni.exceptions import DCSError, PatroniFatalException
 
 from quorum import QuorumError
 from quorum.batteries import Change, Lease, Leases
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.patroni.store import Store
 
 STATUS_SECONDS = 1.0
@@ -222,5 +222,5 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         try:
             return self._store.call(request, seconds or self._retry_timeout)
         except (QuorumError, OSError) as error:
-            tell(ERROR, "patroni_request_failed", "%(error)s", error=str(error))
+            log_event(ERROR, "patroni_request_failed", "%(error)s", error=str(error))
             raise DCSError(str(error)) from None

@@ -34,7 +34,7 @@ from quorum.core.events import Recovered
 from quorum.core.log import Log
 from quorum.core.messages import Kind, Members, NodeId, SnapshotMark
 from quorum.errors import AlreadyFounded, StorageError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.storage.disk import Disk, File, Lock
 from quorum.storage.record_bodies import Opening, pack_opening, pack_trim, pack_write
@@ -394,7 +394,7 @@ def _founding(members: Members) -> str:
 
 
 def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> None:
-    tell(
+    log_event(
         WARNING,
         "members_ignored",
         "%(server)s ignores the bootstrap members %(given)s, because it has data. The members are "

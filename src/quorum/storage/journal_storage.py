@@ -31,7 +31,7 @@ from quorum.errors import (
     StorageError,
     WrongDirectory,
 )
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData
 from quorum.storage import new_server_id
 from quorum.storage.disk import Disk, RealDisk
@@ -247,7 +247,7 @@ class JournalStorage:
         with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True) as patience:
             await closing.result()
         if patience.cancelled_caught:
-            tell(
+            log_event(
                 WARNING,
                 "storage_stalled",
                 "the disk of %(directory)s has not answered for %(seconds)d s; the directory stays "

@@ -4,7 +4,7 @@ Segments are read in order. The first record of a segment is its opening: it nam
 owns the journal, and repeats the state that the segments before have left. It also continues the
 chain of records, so a segment that is missing, lost its end or belongs to another journal is
 noticed. Only in the last segment can a crash have torn a write: in the others, the opening of the
-next segment proves which record was the last one.
+next segment proves which record was the last one. `SegmentWriter.resume` erases a torn write.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class SegmentWriter:
 
         The last record may be in the system's memory only: after a failed sync Linux keeps the data
         in its page cache, takes it for written, and never writes it again (Rebello et al., ATC
-        2020). So the end of the file, with the remains of a torn write, is written once more.
+        2020). So rewrite the last record and zero what follows, which also erases a torn write.
         """
         file = disk.reopen(path)
         try:

@@ -24,7 +24,7 @@ from quorum.testing.caller import Caller
 from quorum.testing.machine_under_test import without_sessions
 from quorum.testing.simulation.node import Node
 from quorum.trio.futures import stopped
-from quorum.trio.replica import Replica, ReplicaSession
+from quorum.trio.replica import LocalClient, Replica
 from quorum.trio.server import Server
 
 S = TypeVar("S")
@@ -115,4 +115,4 @@ def replica_at(caller: Caller[S], node: Node) -> Replica[S]:
     if not isinstance(machine, Replicated):
         raise TypeError(f"{type(machine).__name__} has no commands to `do`: use `propose`")
     server, state = cast("Server", simulated), cast("Replicated[Any]", simulated)
-    return Replica(ReplicaSession(server, state, Checked(machine, every=0), caller.random, inf))
+    return Replica(LocalClient(server, state, Checked(machine, every=0), caller.random, inf))

@@ -21,7 +21,7 @@ from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
 from quorum.errors import MachineFailed, StorageError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope
 from quorum.machine.state_machine import RestoresInChunks, StateMachine, switch_version
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
@@ -57,8 +57,8 @@ class Applier:
         self._pending = pending
         self._inbox = inbox
         self._snapshots = snapshots
-        self._orders: deque[Apply | Restore | Snapshot] = deque()
-        self._ordered = trio.Event()
+        self._effects: deque[Apply | Restore | Snapshot] = deque()
+        self._has_effects = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
         self._watcher_numbers = count()
@@ -66,9 +66,9 @@ class Applier:
     def perform(self, order: Apply | Restore | Snapshot) -> Sequence[Applied]:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         is_short = isinstance(order, Apply) and _slice_end(order.entries, 0) == len(order.entries)
-        if self._orders or not is_short:
-            self._orders.append(order)
-            self._ordered.set()
+        if self._effects or not is_short:
+            self._effects.append(order)
+            self._has_effects.set()
             return ()
         assert isinstance(order, Apply)
         self._apply(order.entries)
@@ -99,17 +99,17 @@ class Applier:
         """Perform the queued effects, until cancelled or until one fails."""
         async with trio.open_nursery() as nursery:
             while True:
-                await self._ordered.wait()
-                while self._orders:
-                    match self._orders[0]:
+                await self._has_effects.wait()
+                while self._effects:
+                    match self._effects[0]:
                         case Apply(entries):
                             await self._apply_slices(entries)
                         case Restore(mark):
                             await self._restore(mark)
                         case Snapshot(mark):
                             self._snapshots.take(mark, nursery)
-                    self._orders.popleft()
-                self._ordered = trio.Event()
+                    self._effects.popleft()
+                self._has_effects = trio.Event()
 
     async def _apply_slices(self, entries: Entries) -> None:
         first, start = entries.first, 0
@@ -236,7 +236,7 @@ class Applier:
 
     def _skip_to_next_restore(self) -> bool:
         """Drop the orders between the current `Restore` and the next one, if there is one."""
-        orders = self._orders
+        orders = self._effects
         if sum(isinstance(order, Restore) for order in orders) == 1:
             return False
         while not isinstance(skipped := orders[1], Restore):

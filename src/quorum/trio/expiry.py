@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from quorum.errors import CommandFailed, QuorumError, SessionExpired, Unavailable
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.expiring import Expiring
 from quorumkit.nursery import background_tasks
 
@@ -53,6 +53,6 @@ async def expire_on_time(part: Replica[Expiring]) -> None:
         except (SessionExpired, Unavailable):
             pass
         except CommandFailed as error:
-            tell(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))
+            log_event(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))
             await trio.sleep(QUIET_SECONDS_MAX)
         await trio.sleep(PAUSE_SECONDS_MIN)

@@ -53,10 +53,10 @@ class _Result(outcome.Outcome[Any]):
 class Waiter:
     """The result that one caller waits for: in a task, or in a callback."""
 
-    many: int = 0
+    result_count: int = 0
     """The number of results that make up the answer, as a list; 0: one result, as it is."""
     results: Sequence[Any] = ()
-    """The results so far, of `many`."""
+    """The results so far, of `result_count`."""
     _task: trio.lowlevel.Task | None = field(default=None, init=False)
     """The task that sleeps in `wait`, if any."""
     _callback: Callable[[outcome.Maybe[Any]], None] | None = field(default=None, init=False)
@@ -138,14 +138,14 @@ class Group:
         for waiter in self.waiters:
             if taken == stop:
                 break
-            if not waiter.many:
+            if not waiter.result_count:
                 waiter.settle(results[taken])
                 taken += 1
             else:
-                missing = waiter.many - len(waiter.results)
+                missing = waiter.result_count - len(waiter.results)
                 waiter.results = [*waiter.results, *results[taken : taken + missing]]
                 taken = min(taken + missing, stop)
-                if len(waiter.results) < waiter.many:
+                if len(waiter.results) < waiter.result_count:
                     break
                 waiter.settle(waiter.results)
             served += 1
@@ -230,6 +230,6 @@ def stopped() -> QuorumError:
 
 def _partly(waiter: Waiter) -> ProposalError:
     return Indeterminate(
-        f"the first {len(waiter.results)} of {waiter.many} commands happened, in order; the "
-        f"others may or may not: read the state before a retry"
+        f"the first {len(waiter.results)} of {waiter.result_count} commands happened, in order; "
+        f"the others may or may not: read the state before a retry"
     )

@@ -5,7 +5,8 @@ other tasks add to the same batch. The queue needs no limit of its own, because 
 chunk per turn of trio's scheduler, and the loop takes one batch per turn.
 
 A cancel scope for each wait would be a sixth of the cost of a single proposal. Instead one task
-waits for the deadline. Deadlines mostly move to later times; then this task wakes up early.
+waits for the deadline. A postponed deadline does not move its timer, which fires early and is set
+again.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ class Inbox:
 
     def __init__(self) -> None:
         self._events: list[Event] = []
-        self.news = False
+        self.has_work = False
         """True if there are events, or other work, that the loop has not taken yet."""
         self._taker: trio.lowlevel.Task | None = None
         self._deadline = inf
@@ -41,7 +42,7 @@ class Inbox:
 
     def wake(self) -> None:
         """Wake the loop for events here, or for work elsewhere."""
-        self.news = True
+        self.has_work = True
         if self._taker is not None:
             trio.lowlevel.reschedule(self._taker)
             self._taker = None
@@ -51,7 +52,7 @@ class Inbox:
 
         If there is work already, yield once, so that other tasks can add to the same batch.
         """
-        if self.news:
+        if self.has_work:
             await trio.lowlevel.checkpoint()
         else:
             await self._sleep()
@@ -74,7 +75,7 @@ class Inbox:
     def take(self) -> list[Event]:
         """Take all events, without waiting."""
         events, self._events = self._events, []
-        self.news = False
+        self.has_work = False
         return events
 
     async def _sleep(self) -> None:

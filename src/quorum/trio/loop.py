@@ -48,7 +48,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from quorum.errors import QuorumError, Stopped
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.state_machine import StateMachine
 from quorum.net.link import Link
 from quorum.storage import IncomingSnapshot, Storage
@@ -137,7 +137,7 @@ class Loop:
     def _fail(self, error: Exception) -> None:
         if self.failure is None:
             self.failure = failure = first_error(error)
-            tell(
+            log_event(
                 ERROR, "stopped", "%(server)s stops: %(error)s", server=self.id, error=str(failure)
             )
             self.close(lambda: _failure_for_caller(failure))
@@ -194,7 +194,7 @@ class Loop:
                     self._writer.trim(effect)
                 case Report(event, text, warning):
                     level = WARNING if warning else INFO
-                    tell(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
+                    log_event(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
                 case _ as never:
                     assert_never(never)
         events: list[Event] = []
@@ -214,32 +214,32 @@ class Loop:
             events += self.applier.perform(order)
         return events
 
-    def _announce(self, news: Announce) -> None:
+    def _announce(self, new: Announce) -> None:
         old = self.announced
-        if old.leader is not None and (old.leader, old.term) != (news.leader, news.term):
+        if old.leader is not None and (old.leader, old.term) != (new.leader, new.term):
             self.pending.doubt(trio.current_time())  # the leader that appended them is gone
         if old.role is not Role.LEADER and self.core.statistics().removed:
             self.pending.server_removed()
-        if news.role is not Role.LEADER:
+        if new.role is not Role.LEADER:
             self._sender.cancel()
-        if news.leader not in (None, self._last_leader):
-            self._last_leader = news.leader
+        if new.leader not in (None, self._last_leader):
+            self._last_leader = new.leader
             self.counters.leader_changes += 1
-        self.announced = news
+        self.announced = new
         self.announcement.set()
         self.announcement = trio.Event()
         text = "%(server)s is %(role)s, term %(term)d"
-        if news.leader != self.id:
-            text += ", the leader is %(leader)s" if news.leader else ", no leader is known"
-        tell(
+        if new.leader != self.id:
+            text += ", the leader is %(leader)s" if new.leader else ", no leader is known"
+        log_event(
             INFO,
             "announced",
-            f"{text} (%(because)s)" if news.because else text,
+            f"{text} (%(because)s)" if new.because else text,
             server=self.id,
-            role=news.role.value,
-            term=news.term,
-            leader=news.leader,
-            because=news.because,
+            role=new.role.value,
+            term=new.term,
+            leader=new.leader,
+            because=new.because,
         )
 
     def _learn_addresses(self, entries: Entries) -> None:
@@ -266,7 +266,7 @@ class Loop:
         self.counters.messages_received += len(events)
         if self.failure is not None:
             return
-        if self.inbox.news or not self._idle:
+        if self.inbox.has_work or not self._idle:
             self.inbox.extend(events)
             return
         try:

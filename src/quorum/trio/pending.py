@@ -9,8 +9,8 @@ A proposal goes through three stages:
    it has another term, the command never happens. The same holds if an entry of a later term is
    applied *before* that index, because terms never decrease along a log.
 
-A server that lost its leader may see neither. From then on its callers wait for `DOUBT_TIMEOUTS`
-election timeouts at most.
+A server that lost its leader may never see an entry that decides. Its callers then wait for
+`DOUBT_TIMEOUTS` election timeouts at most.
 
 A caller costs one `Waiter` and one wake-up; all callers of a batch are woken in one loop.
 """
@@ -80,7 +80,7 @@ class Pending:
         """Request that a command is replicated."""
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
-        group = self._room(1, len(command))
+        group = self._group_with_room(1, len(command))
         waiter = Waiter()
         group.waiters.append(waiter)
         group.commands.append(command)
@@ -93,7 +93,7 @@ class Pending:
         if set(map(type, commands)) != {bytes}:
             raise TypeError("commands are bytes, all of them")
         waiter = Waiter(len(commands))
-        group = self._room(len(commands), sum(map(len, commands)))
+        group = self._group_with_room(len(commands), sum(map(len, commands)))
         group.waiters.append(waiter)
         group.commands.extend(commands)
         return waiter
@@ -257,7 +257,7 @@ class Pending:
             f"written: back off, then retry"
         )
 
-    def _room(self, entries: int, size: int) -> Group:
+    def _group_with_room(self, entries: int, size: int) -> Group:
         """Count a caller and return its group. The core admits whole groups, so they are small."""
         if size > self._config.command_bytes_max:
             raise ValueError(
@@ -318,7 +318,7 @@ class Pending:
 
 
 def _count_from(terms: Sequence[Term], start: int, stop: int, term: Term) -> int:
-    """Count the entries of `term` from `start` on. Terms never decrease, so equal ends mean all."""
+    """Count the entries of `term` from `start` on. If the first and last have it, all do."""
     if terms[start] == term == terms[stop - 1]:
         return stop - start
     happened = start

@@ -58,7 +58,7 @@ class Replica(Generic[S]):
     stopped, all methods raise `Stopped`.
     """
 
-    def __init__(self, session: ReplicaSession, path: Path = ()) -> None:
+    def __init__(self, session: LocalClient, path: Path = ()) -> None:
         self.server: Server = session.server
         """The server in this process: its leader, members and statistics."""
         self._session = session
@@ -86,7 +86,7 @@ class Replica(Generic[S]):
                 argument, or it is above `Config.command_bytes_max`; nothing was written.
             CommandFailed: the method raised, on every server alike.
             AppliedWithoutResult: it was applied, but its result is too large or cannot be encoded.
-            Unavailable: there was no success in time; `never_happened` gives the outcome.
+            Unavailable: it timed out, and may have been applied unless `never_happened` is true.
             SessionExpired: the server here was cut off for minutes: it may have been applied.
             Stopped: the server here has stopped; the text gives the outcome.
 
@@ -169,7 +169,7 @@ class Watch(Generic[R]):
                 return answer
 
 
-class ReplicaSession:
+class LocalClient:
     """A server's session with its own cluster, opened when it is needed, and again if it ended."""
 
     def __init__(
@@ -267,7 +267,7 @@ async def open_replica(
         ) as server,
         background_tasks() as nursery,
     ):
-        session = ReplicaSession(server, machine, checked, random or Random(), timeout)
+        session = LocalClient(server, machine, checked, random or Random(), timeout)
         for path in machine.paths:
             if isinstance(part_of(state, path), Expiring):
                 nursery.start_soon(expire_while_leading, Replica(session, path))

@@ -20,7 +20,7 @@ from quorum.core.effects import Announce, Role
 from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ConfigError, QuorumError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.state_machine import (
     StateMachine,
     check_methods,
@@ -64,7 +64,7 @@ class Server:
         return succeeded(await self.ask(command).wait())
 
     def ask(self, command: bytes) -> Waiter:
-        """Start a proposal and return its future, for callers in `quorumkit.bridge`."""
+        """Start a proposal and return its future, without waiting for the result."""
         waiter = self._pending.propose(command)
         self._inbox.wake()
         return waiter
@@ -328,7 +328,7 @@ async def _warn_without_leader(server: Server, seconds: float) -> None:
 
 def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
     if not statistics.members.everyone:
-        tell(
+        log_event(
             WARNING,
             "waiting",
             "%(server)s has no members, and no leader has contacted it. To bootstrap a cluster, "
@@ -337,7 +337,7 @@ def _log_missing_leader(statistics: Statistics, seconds: float) -> None:
             server=statistics.id,
         )
     elif not statistics.removed:  # that was announced
-        tell(
+        log_event(
             WARNING,
             "no_leader",
             "%(server)s has had no leader for %(seconds)d s, so it accepts no writes. Voters: "

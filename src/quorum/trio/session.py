@@ -22,7 +22,7 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from quorum.errors import AppliedWithoutResult, CommandFailed, ConfigError, SessionExpired
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.session_requests import (
     UINT_MAX,
     close_request,
@@ -91,13 +91,15 @@ class Session:
         self._in_flight[sequence] = None
 
         async def attempt() -> Any:
-            return await self._send(command_request(self.id, sequence, self._below, command))
+            return await self._send(
+                command_request(self.id, sequence, self._lowest_in_flight, command)
+            )
 
         try:
             return await retry(attempt, random=self._random, timeout=self._timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
-            free = self._window - (self._next - self._below)
+            free = self._window - (self._next - self._lowest_in_flight)
             self._room.unpark(count=max(0, free))
 
     @property
@@ -106,7 +108,7 @@ class Session:
         return self.expired or trio.current_time() > self._last_contact + self.ttl / 2
 
     @property
-    def _below(self) -> int:
+    def _lowest_in_flight(self) -> int:
         """The lowest sequence number in flight: no caller needs the results before it."""
         return next(iter(self._in_flight), self._next)
 
@@ -147,13 +149,13 @@ class Session:
                 continue
             try:
                 with trio.move_on_after(self.ttl / 3):  # a server that is cut off may not answer
-                    await self._send(keep_alive_request(self.id, self._below))
+                    await self._send(keep_alive_request(self.id, self._lowest_in_flight))
                     attempts = pauses(self._random)
             except FinalError:
                 return
             except Exception as error:  # noqa: BLE001 - `propose` is the caller's own function
                 text = "the keepalive of session %(session)d failed: %(error)s"
-                tell(DEBUG, "session_not_kept", text, session=self.id, error=str(error))
+                log_event(DEBUG, "session_not_kept", text, session=self.id, error=str(error))
             await trio.sleep(min(next(attempts), self.ttl / 3))
 
     async def close(self) -> None:
@@ -166,7 +168,7 @@ class Session:
                 await self._propose(close_request(self.id))
             except Exception as error:  # noqa: BLE001 - the session will expire
                 text = "session %(session)d could not be closed, it will expire: %(error)s"
-                tell(DEBUG, "session_not_closed", text, session=self.id, error=str(error))
+                log_event(DEBUG, "session_not_closed", text, session=self.id, error=str(error))
 
 
 @asynccontextmanager
@@ -223,7 +225,7 @@ async def begin_session(
     *,
     waited: float = 0.0,
 ) -> Session:
-    """Open a session without a block. Extra sessions that retries may open simply expire."""
+    """Open a session without a context manager. Extra sessions from retries simply expire."""
     sent = 0.0
 
     async def attempt() -> Any:

@@ -12,7 +12,7 @@ from quorum.core.effects import SendSnapshot
 from quorum.core.events import SnapshotSent
 from quorum.core.messages import InstallSnapshot, NodeId, SnapshotMark
 from quorum.errors import QuorumError, StorageError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.net.link import Link
 from quorum.storage import Storage, StoredSnapshot
 from quorum.trio.counters import Counters
@@ -57,7 +57,7 @@ class SnapshotSender:
             with closing(await self._open_snapshot(order.mark)) as snapshot:
                 await self.links.send_snapshot(order.to, message, snapshot)
         except (OSError, QuorumError) as error:
-            tell(
+            log_event(
                 WARNING,
                 "snapshot_not_sent",
                 "%(server)s could not give the snapshot at index %(index)d to %(peer)s, it will be "
@@ -75,7 +75,7 @@ class SnapshotSender:
         try:
             return await self.storage.open_snapshot(mark)
         except StorageError as error:
-            tell(
+            log_event(
                 ERROR,
                 "snapshot_damaged",
                 "the snapshot at index %(index)d of %(server)s is damaged, so the server takes "

@@ -17,7 +17,7 @@ import trio
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
 from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
-from quorum.log import tell
+from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData, StateMachine
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
@@ -82,7 +82,7 @@ class SnapshotTaker:
             return
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS:
-            tell(
+            log_event(
                 WARNING,
                 "slow_snapshot",
                 "the state machine took %(seconds).1f s for a snapshot, and this server did "
@@ -141,7 +141,7 @@ class SnapshotTaker:
         """Report a failure; after a pause, or on request, the core may order the next snapshot."""
         self._counters.snapshots_not_saved += 1
         pause, self._pause = self._pause, min(2 * self._pause, RETRY_SECONDS_MAX)
-        tell(
+        log_event(
             ERROR,
             "snapshot_not_saved",
             "%(error)s; the next attempt is in %(pause)d s",

@@ -13,7 +13,9 @@ from quorum.machine.determinism import CAUSES
 from quorum.machine.session_requests import MAGIC, Request, parse, without_envelope
 
 
-def tell(commands: Mapping[Index, Entries], index: Index, one: bytes, other: bytes) -> str:
+def describe_difference(
+    commands: Mapping[Index, Entries], index: Index, one: bytes, other: bytes
+) -> str:
     """Describe the difference between two snapshots, and the last command before it."""
     place = _place(one, other)
     for at in range(index, 0, -1):

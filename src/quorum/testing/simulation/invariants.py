@@ -53,7 +53,7 @@ from quorum.core.messages import (
     VoteReply,
 )
 from quorum.core.raft import Statistics
-from quorum.testing.simulation.differences import tell
+from quorum.testing.simulation.differences import describe_difference
 from quorum.testing.simulation.logs import Chain, Ledger, Log, View, is_quorum
 from quorum.testing.simulation.simulated_disk import SimulatedDisk
 
@@ -241,7 +241,7 @@ class Invariants:
         self.counts["snapshot taken"] += 1
         first = self._snapshots.setdefault(index, data)
         if first != data:
-            how = tell(self.commands, index, data, first)
+            how = describe_difference(self.commands, index, data, first)
             raise Violation("State Machine Safety", f"{name} differs from others {how}")
 
     def results(self) -> dict[Index, Any]:

@@ -21,7 +21,7 @@ from quorum.core.messages import Members
 from quorum.machine.determinism import CAUSES
 from quorum.machine.state_machine import StateMachine, snapshot_bytes
 from quorum.testing.simulation.clients import Call, Client, Outcome, Session
-from quorum.testing.simulation.differences import tell
+from quorum.testing.simulation.differences import describe_difference
 from quorum.testing.simulation.faults import Faults, Pace, draw_config
 from quorum.testing.simulation.invariants import Violation
 from quorum.testing.simulation.linearizability import TooHard, unexplained
@@ -316,7 +316,9 @@ class Trial:
         last, replayed = max(world.applied, default=0), snapshot_bytes(machine)
         for node in world.nodes.values():
             if node.up and node.applied >= last and snapshot_bytes(node.machine) != replayed:
-                how = tell(world.applied, last, snapshot_bytes(node.machine), replayed)
+                how = describe_difference(
+                    world.applied, last, snapshot_bytes(node.machine), replayed
+                )
                 raise Violation("State Machine Safety", f"{node.id} differs from a replay {how}")
         latest = [node.machine for node in world.nodes.values() if node.up and node.applied >= last]
         world.workload.judge(latest)
