@@ -29,22 +29,29 @@ async def test_a_record_is_a_sentence_and_its_parts(autojump_clock, caplog):
     assert f"Raft: node {leader.id} is leader, term {leader.term} (elected)" == elected.getMessage()
 
 
+def field_names(call, source):
+    """Return a call's keywords; for `**fields`, the keys of the last such dict before it."""
+    names = {keyword.arg for keyword in call.keywords}
+    if names != {None}:
+        return names
+    before = "\n".join(source.splitlines()[: call.lineno])
+    return set(re.findall(r'"(\w+)":', before.rpartition("fields = {")[2]))
+
+
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
 def test_every_event_is_documented_with_its_fields(package):
     """The table lists exactly the fields that the logging calls pass."""
     first_of_several = {"quorum": "founded", "rumor": "joined"}[package]
-    told = {}
+    logged = {}
     for path in sorted((ROOT / "src" / package).rglob("*.py")):
         source = path.read_text()
         said = re.search(r"\blog(ger)?\.(debug|info|warning|error|exception)\(", source)
-        assert said is None, f"{path}: use `tell`"
-        if not re.search(rf"from {package}(\.trio)?\.log import tell", source):
-            continue
+        assert said is None, f"{path}: use `log_event`"
         for node in ast.walk(ast.parse(source)):
-            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "tell":
-                event = node.args[1]
+            if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "log_event":
+                event = node.args[1 if package == "quorum" else 2]  # rumor passes its logger
                 name = event.value if isinstance(event, ast.Constant) else first_of_several
-                told[name] = {keyword.arg for keyword in node.keywords}
+                logged[name] = field_names(node, source)
     rows = re.findall(rf"^\| `{package}` \| (.*?) \| (.*?) \|", TEXT, re.MULTILINE)
     documented = {
         event: set(re.findall(r"`(\w+)`", fields))
@@ -52,7 +59,7 @@ def test_every_event_is_documented_with_its_fields(package):
         for event in re.findall(r"`(\w+)`", events)[:1]
     }
 
-    assert told == documented
+    assert logged == documented
 
 
 def test_the_formatter_in_the_docs_writes_json_lines():

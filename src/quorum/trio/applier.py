@@ -181,7 +181,7 @@ class Applier:
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS:
             confidential = getattr(self._machine, "confidential", False)
-            tell(
+            log_event(
                 WARNING,
                 "slow_apply",
                 "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
