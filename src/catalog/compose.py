@@ -134,7 +134,7 @@ async def compose(
             lambda: parts.registrations.local.services,
             lambda: UUID(int=random.getrandbits(128), version=4),
         )
-        _answer(parts, agent, events)
+        _install_handlers(parts, agent, events)
 
         await join_cluster(config, gossip, network.connections, home.founding, discover)
         await agent.unique_name.check()
@@ -266,7 +266,7 @@ def _routes(
     return servers, elsewhere
 
 
-def _answer(parts: Parts, *others: object) -> None:
+def _install_handlers(parts: Parts, *others: object) -> None:
     """Let the agent answer the requests that it can answer by itself."""
     registrations, dispatcher = parts.registrations, parts.dispatcher
     handlers = handlers_of(*others, registrations, parts.pool)

@@ -17,13 +17,13 @@ from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.wan import failover
 from catalog.wan.pool import Pool
+from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
-from tests.sabotage.troubles import Troubles
 
 
-def across(promises: str) -> Troubles:
+def across(promises: str) -> RegistryRuns:
     """Return a watcher that simulates two data centres and expects one of these violations."""
-    return Troubles(promises, datacenters=2)
+    return RegistryRuns(promises, datacenters=2)
 
 
 # --- isolation between data centres ---

@@ -34,13 +34,13 @@ from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import DeregisterService
 from catalog.values.wire import LogCommand, loads
 from tests.sabotage import datacenters
+from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import Named, Row, broken
-from tests.sabotage.troubles import Troubles
 
 # --- locks and sessions -----------------------------------------------------------------------
 
 
-@broken(Troubles("Lock-delay"))
+@broken(RegistryRuns("Lock-delay"))
 def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     """A lock can be acquired during its lock-delay."""
     acquire = Locks.acquire
@@ -51,13 +51,13 @@ def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Locks, "acquire", sabotaged)
 
 
-@broken(Troubles("Replica|Lock-delay"))
+@broken(RegistryRuns("Replica|Lock-delay"))
 def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
     """Keeps lock-delays in memory only, as Consul does: a restored server knows of none."""
     patch.setattr(Locks, "image", lambda _: ())
 
 
-@broken(Troubles("Exclusion"))
+@broken(RegistryRuns("Exclusion"))
 def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
     """Any session can acquire a lock that is already held."""
     acquire = Locks.acquire
@@ -73,25 +73,25 @@ def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Locks, "acquire", sabotaged)
 
 
-@broken(Troubles("Fencing"))
+@broken(RegistryRuns("Fencing"))
 def fencing_token_not_counted(patch: pytest.MonkeyPatch) -> None:
     """Every holder gets the same fencing token."""
     patch.setattr(KeyTable, "next_lock", lambda *_: 1)
 
 
-@broken(Troubles("TTL"))
+@broken(RegistryRuns("TTL"))
 def session_expires_early(patch: pytest.MonkeyPatch) -> None:
     """A server ends a session before the time that its owner may count on."""
     patch.setattr(leases, "GRACE_FACTOR", 0.5)
 
 
-@broken(Troubles("TTL"))
+@broken(RegistryRuns("TTL"))
 def renewal_not_noted(patch: pytest.MonkeyPatch) -> None:
     """A server answers a renewal, and goes on counting from when the session began."""
     patch.setattr(SessionClock, "renew", lambda *_, **__: True)
 
 
-@broken(Troubles("Abandoned"))
+@broken(RegistryRuns("Abandoned"))
 def session_never_expires(patch: pytest.MonkeyPatch) -> None:
     """Sessions never expire, so crashed holders keep their locks."""
     patch.setattr(SessionClock, "follow", lambda *_, **__: None)
@@ -116,7 +116,7 @@ def key_not_reserved_for_one_task(patch: pytest.MonkeyPatch) -> None:
 # --- reading ----------------------------------------------------------------------------------
 
 
-@broken(Troubles("Linearizability"))
+@broken(RegistryRuns("Linearizability"))
 def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     """A server answers a default read with what this server has, as if it were the newest."""
     prepare = Replica._prepare
@@ -132,7 +132,7 @@ def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Replica, "_prepare", sabotaged)
 
 
-@broken(Troubles("Linearizability"))
+@broken(RegistryRuns("Linearizability"))
 def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
     """Compare and set writes without comparing the index."""
     put = KeyTable.put
@@ -141,7 +141,7 @@ def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(Troubles("Age"))
+@broken(RegistryRuns("Age"))
 def age_hidden(patch: pytest.MonkeyPatch) -> None:
     """Stale results report an age of zero."""
     patch.setattr(Replica, "age", property(lambda _: 0.0))
@@ -164,7 +164,7 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Following, "_take", sabotaged)
 
 
-@broken(Troubles("Index"))
+@broken(RegistryRuns("Index"))
 def answered_without_news(patch: pytest.MonkeyPatch) -> None:
     """A blocking query returns immediately, without a change."""
 
@@ -178,7 +178,7 @@ def answered_without_news(patch: pytest.MonkeyPatch) -> None:
 # --- subscriptions ----------------------------------------------------------------------------
 
 
-@broken(Troubles("Order|Copy|Convergence"))
+@broken(RegistryRuns("Order|Copy|Convergence"))
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
     """A server sends only the newest of several changes since the last answer."""
     since = History.since
@@ -190,7 +190,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(History, "since", sabotaged)
 
 
-@broken(Troubles("Order|Copy|Convergence"))
+@broken(RegistryRuns("Order|Copy|Convergence"))
 def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
     """A server takes its history for complete although a snapshot was put in its place."""
     put_in_place = WatchedRegistry._put_in_place
@@ -205,7 +205,7 @@ def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
 # --- registrations and gossip -----------------------------------------------------------------
 
 
-@broken(Troubles("Zombie|Registration"))
+@broken(RegistryRuns("Zombie|Registration"))
 def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
     """Anti-entropy never removes entries that only the catalog has."""
     patch.setattr(
@@ -219,7 +219,7 @@ def deregistered_left_there(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@broken(Troubles("Lost|Zombie"))
+@broken(RegistryRuns("Lost|Zombie"))
 def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     """The agent never compares its registrations with the catalog."""
 
@@ -229,7 +229,7 @@ def catalog_never_compared(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(AntiEntropy, "run", sabotaged)
 
 
-@broken(Troubles("Gossip|Lost"))
+@broken(RegistryRuns("Gossip|Lost"))
 def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
     """A server leaves a node critical that gossip has found alive again."""
     member = reconcile._reconcile_member
@@ -244,7 +244,7 @@ def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
 # --- replication ------------------------------------------------------------------------------
 
 
-@broken(Troubles("Replica"))
+@broken(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
     perform = Registry._perform

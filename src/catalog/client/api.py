@@ -18,7 +18,7 @@ from uuid import uuid4
 
 import attrs
 
-from catalog.client.contexts import Blocks
+from catalog.client.contexts import ContextManagers
 from catalog.client.mixed import MixedTransport
 from catalog.client.multiplexer import Direct, Transport
 from catalog.errors import Refused
@@ -80,7 +80,7 @@ from catalog.values.unchecked import replaced
 T = TypeVar("T")
 
 
-class Catalog(Blocks):
+class Catalog(ContextManagers):
     """A service registry and key-value store.
 
     Methods raise `NoLeader`, `NoServers` or `Busy` when nothing was done and a retry is safe, and
@@ -117,7 +117,9 @@ class Catalog(Blocks):
                 `data_dir`. By default true if the agent runs in another process.
 
         """
-        return await self.ask(Register(service, keep=self.OUTLIVED if keep is None else keep))
+        return await self.ask(
+            Register(service, keep=self.AGENT_IS_REMOTE if keep is None else keep)
+        )
 
     async def deregister(self, service_id: str) -> int:
         """Remove a service; if the catalog cannot be written now, that happens later.

@@ -47,7 +47,7 @@ SESSION_SECONDS = 15.0
 
 
 class SessionSettings(TypedDict, total=False):
-    """The settings of a lock's session; see `Blocks.session`."""
+    """The settings of a lock's session; see `ContextManagers.session`."""
 
     ttl: float
     lock_delay: float
@@ -55,13 +55,13 @@ class SessionSettings(TypedDict, total=False):
     service_checks: Sequence[str]
 
 
-class Blocks(ABC):
+class ContextManagers(ABC):
     """The context managers of a `Catalog`."""
 
     _nursery: trio.Nursery
     """For the tasks that belong to blocks."""
     _random: Random
-    OUTLIVED: ClassVar[bool] = True
+    AGENT_IS_REMOTE: ClassVar[bool] = True
     """True if this process can go on while its agent is restarted. The agent then keeps the
     registrations of this process on its disk."""
 
@@ -116,7 +116,7 @@ class Blocks(ABC):
         registered: a TTL check with `deregister_critical_after` removes it.
         """
         owner = f"{time_ns():020}-{uuid4().hex[:8]}"
-        request = Register(service, keep=self.OUTLIVED, owner=owner)
+        request = Register(service, keep=self.AGENT_IS_REMOTE, owner=owner)
         try:
             index = await self.ask(request)
         except ValueError:

@@ -113,7 +113,7 @@ class Session:
         self._new: dict[int, Pending] = {}
         """Requests that the server does not have yet, by number."""
         self._cancelled: list[int] = []
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         """Set when there is something to send."""
         self._current = -inf
         """When the server was last known to have no result for the pending requests."""
@@ -127,7 +127,7 @@ class Session:
             pending = self._pending[request] = Pending(next(self._numbers), request)
             self._by_number[pending.number] = self._new[pending.number] = pending
             if not self._collecting:
-                self._bell.set()
+                self._wakeup.set()
         pending.waiting += 1
         try:
             await pending.done.wait()
@@ -138,7 +138,7 @@ class Session:
                 self._new.pop(pending.number, None)
                 if pending.accepted < inf:  # else `_exchange` cancels it, if it was sent
                     self._cancelled.append(pending.number)
-                    self._bell.set()
+                    self._wakeup.set()
         if denial := pending.denial or (None if pending.result else self._denial):
             raise type(denial)(str(denial))
         if pending.result is None:
@@ -183,14 +183,14 @@ class Session:
         self._collecting = False
         if not self._pending:
             with trio.move_on_after(IDLE_SECONDS):
-                await self._bell.wait()
+                await self._wakeup.wait()
         return bool(self._pending)
 
     async def _send_during_polls(self) -> None:
         """Send what cannot wait for the next poll."""
         while True:
-            await self._bell.wait()
-            self._bell = trio.Event()
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
             if not self._collecting and (self._new or self._cancelled):
                 await self._exchange(0.0)
 
@@ -203,7 +203,7 @@ class Session:
         """
         new = [self._new.pop(number) for number in list(self._new)[:REQUESTS_MAX]]
         if self._new:
-            self._bell.set()
+            self._wakeup.set()
         cancelled, self._cancelled = tuple(self._cancelled), []
         asked = trio.current_time()
         answer = await self._ask(

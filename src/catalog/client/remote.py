@@ -77,7 +77,7 @@ class Client(Catalog):
         return answer
 
     async def _wait_restart(self) -> None:
-        """See `Blocks._wait_restart`."""
+        """See `ContextManagers._wait_restart`."""
         await self._restarted.wait()
 
     async def watch_agent(self) -> None:

@@ -71,7 +71,7 @@ class Following(ABC, Generic[V, C, N]):
         self._changes: deque[C] = deque()
         self._anew = False
         """True if the reader gets the whole state next."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self._closed = False
         self._denial: CatalogError | None = None
         """Why the last request was denied. The reader gets this error instead of waiting."""
@@ -132,8 +132,8 @@ class Following(ABC, Generic[V, C, N]):
             if self._alone:
                 await self._turn()
                 continue
-            self._bell = trio.Event()
-            await self._bell.wait()
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
 
     async def run(self) -> None:
         """Send requests until cancelled."""
@@ -156,7 +156,7 @@ class Following(ABC, Generic[V, C, N]):
                 log.info("%s: contact lost: %s", self, error)
             if isinstance(error, PermissionDenied | ServersNeeded):
                 self._denial = error
-                self._bell.set()
+                self._wakeup.set()
             self.connected = False
             await trio.sleep(next(self._pauses))
         else:
@@ -189,12 +189,12 @@ class Following(ABC, Generic[V, C, N]):
             self._start_anew()
         else:
             self._changes.extend(changes)
-            self._bell.set()
+            self._wakeup.set()
 
     def _start_anew(self) -> None:
         self._changes.clear()
         self._anew = True
-        self._bell.set()
+        self._wakeup.set()
 
     @contextmanager
     def _closing(self) -> Iterator[None]:
@@ -203,7 +203,7 @@ class Following(ABC, Generic[V, C, N]):
         finally:
             self.connected = False
             self._closed = True
-            self._bell.set()
+            self._wakeup.set()
 
 
 class Subscription(Following[View, Change, News]):

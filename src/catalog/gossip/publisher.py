@@ -37,7 +37,7 @@ class Publisher:
         self._changed: dict[str, None] = {}
         self._failed: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         local.on_change = self._note
         for key in local.registrations:
             self._note(key)
@@ -68,8 +68,8 @@ class Publisher:
     async def run(self) -> None:
         """Publish the results of checks, and other changes without a caller, until cancelled."""
         while True:
-            await self._bell.wait()
-            self._bell = trio.Event()
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
             await self._flush()
 
     def _note(self, key: str) -> None:
@@ -77,7 +77,7 @@ class Publisher:
             self._names[key] = service.name
         if key in self._names or (key == NODE and self._names):
             self._changed |= dict.fromkeys(self._names if key == NODE else (key,))
-            self._bell.set()
+            self._wakeup.set()
         if self.serverless:
             self._local.changed.clear()
 

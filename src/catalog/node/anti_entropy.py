@@ -18,13 +18,13 @@ from attrs import evolve
 
 from catalog.errors import CatalogError, NotRegistered, PermissionDenied, ProtocolError, Refused
 from catalog.gossip.publisher import Publisher
+from catalog.node.batch_writes import write_batches
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.node.local import NODE, LocalState, Registration
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import Record
 from catalog.node.saver import Saver
 from catalog.node.sync_interval import SyncInterval
-from catalog.node.written import write_changes
 from catalog.requests import (
     Ask,
     AskedNode,
@@ -86,11 +86,11 @@ class AntiEntropy:
         self._errors: dict[str, CatalogError] = {}
         """Why the catalog does not have a registration, by its key."""
         self._writing = trio.Lock()
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self._next_expiry = trio.CancelScope()
-        self._service_bells: dict[str, trio.Event] = {}
+        self._service_wakeups: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
-        self._checks_bell = trio.Event()
+        self._checks_wakeup = trio.Event()
         self._returning = () if record is None else record.kept.others
         if record is not None:
             self.local.restore(record.kept, record.load_results(), now=self._compare_at)
@@ -175,7 +175,7 @@ class AntiEntropy:
         service_id, known = request.service_id, request.unlike
         with trio.move_on_after(request.wait):
             while known is not None and known == self.local.service(service_id):
-                await self._service_bells.setdefault(service_id, trio.Event()).wait()
+                await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
         return self.local.service(service_id)
 
     @answers(LocalServices)
@@ -213,7 +213,7 @@ class AntiEntropy:
         """Take the result of a check; raise `NotRegistered` if it does not exist."""
         if self.local.report(check_id, status, output, now=trio.current_time()):
             self._log_status(check_id)
-            self._bell.set()
+            self._wakeup.set()
             self._deadlines_changed()
         elif self.local.run(check_id).has_new_reason(now=trio.current_time()):
             self._log_status(check_id)
@@ -221,7 +221,7 @@ class AntiEntropy:
     async def wait_checks(self) -> list[str]:
         """Return the IDs of checks to run, or to stop, that changed since the last call."""
         while not self.local.redefined:
-            await self._checks_bell.wait()
+            await self._checks_wakeup.wait()
         found = list(self.local.redefined)
         self.local.redefined.clear()
         return found
@@ -252,10 +252,10 @@ class AntiEntropy:
             nursery.start_soon(self._disk.run)
             nursery.start_soon(self._run_expiry)
             while self.publisher is None or not self.publisher.serverless:
-                self._bell = trio.Event()
+                self._wakeup = trio.Event()
                 await self._synchronize(trio.current_time())
                 with trio.move_on_at(self._compare_at):
-                    await self._bell.wait()
+                    await self._wakeup.wait()
 
     async def _run_expiry(self) -> None:
         """Expire checks in time, also while a write waits for the servers."""
@@ -280,7 +280,7 @@ class AntiEntropy:
             if agents.servers.keys() - known:
                 soon = trio.current_time() + self._pace.after_server(self._agents())
                 self._compare_at = min(self._compare_at, soon)
-                self._bell.set()
+                self._wakeup.set()
 
     async def clear(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""
@@ -312,7 +312,7 @@ class AntiEntropy:
             except CatalogError as error:
                 log.error("%s", error)  # noqa: TRY400 - the text says everything
         if expired or removed:
-            self._bell.set()
+            self._wakeup.set()
 
     async def _synchronize(self, now: float) -> None:
         """Write what changed, or compare everything if it is time to."""
@@ -346,25 +346,25 @@ class AntiEntropy:
             published = None if self.publisher is None else await self.publisher.publish(key)
             await self._disk.save()
             if published is not None:
-                self._bell.set()  # the servers may have an earlier registration with this ID
+                self._wakeup.set()  # the servers may have an earlier registration with this ID
                 return published
             index = await self.settle()
         except BaseException:
-            self._bell.set()  # `run` writes it later
+            self._wakeup.set()  # `run` writes it later
             raise
         if key in self._errors:
-            self._bell.set()  # `run` writes what the caller restores
+            self._wakeup.set()  # `run` writes what the caller restores
             raise self._errors[key]
         return index
 
     def _registrations_changed(self, key: str) -> None:
         self._disk.version += 1
         self._deadlines_changed()
-        if key in self._service_bells:
-            self._service_bells.pop(key).set()
+        if key in self._service_wakeups:
+            self._service_wakeups.pop(key).set()
         if self.local.redefined:
-            self._checks_bell.set()
-            self._checks_bell = trio.Event()
+            self._checks_wakeup.set()
+            self._checks_wakeup = trio.Event()
 
     async def _write_changes(self, *, outputs: bool) -> None:
         """Write the changed registrations, or everything that differs after reading the catalog."""
@@ -385,7 +385,7 @@ class AntiEntropy:
                 self._index, stored = reply.index, stored_of(reply.value, local.node.role)
                 unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
                 found = dict.fromkeys((*local.registrations, *(stored or ())))
-                for key in filter(self._returns, unknown):
+                for key in filter(self._may_register_again, unknown):
                     del found[key]
                 changed = found | changed
             changes = difference(local, stored, changed, outputs=outputs)
@@ -408,7 +408,7 @@ class AntiEntropy:
         self._stored = stored
         return True
 
-    def _returns(self, service_id: str) -> bool:
+    def _may_register_again(self, service_id: str) -> bool:
         """Return true if a program may register this unknown service again in a moment.
 
         Removing it from the catalog before that would end the sessions that depend on its checks.
@@ -421,7 +421,7 @@ class AntiEntropy:
         """Write commands; return the errors by registration."""
         known = self.local.registrations
         tokens = {key: known[key].token for key, _ in changes if key in known}
-        index, errors = await write_changes(self._ask, changes, tokens)
+        index, errors = await write_batches(self._ask, changes, tokens)
         self._index = max(self._index, index)
         for key in errors.keys() - self._errors.keys():
             log.warning("the catalog does not have %r: %s", key or "the node", errors[key])

@@ -31,9 +31,9 @@ class KnownAgents:
         self._gossip = gossip
         self._known: dict[str, KnownAgent] = {}
         self._servers: dict[str, Address] = {}
-        self._strange: dict[str, int] = {}
+        self._invalid: dict[str, int] = {}
         """Members with invalid metadata, with the incarnation that was logged."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self.read()
 
     @property
@@ -62,7 +62,7 @@ class KnownAgents:
 
     async def wait_change(self) -> None:
         """Wait until something changes from now on."""
-        await self._bell.wait()
+        await self._wakeup.wait()
 
     async def run(self) -> None:
         """Follow gossip until cancelled."""
@@ -81,20 +81,20 @@ class KnownAgents:
             try:
                 metadata = AgentMetadata.from_meta(member.meta)
             except ProtocolError as error:
-                if self._strange.get(name) != member.incarnation:
+                if self._invalid.get(name) != member.incarnation:
                     log.warning("ignoring member %r: %s", name, error)
                 strange[name] = member.incarnation
                 continue
             known[name] = KnownAgent(name, member.address, MEMBER_HEALTH[member.health], metadata)
-        self._strange = strange
+        self._invalid = strange
         if known != self._known:
             self._known = known
             self.cluster.update(known)
             self._servers = {
                 name: one.address for name, one in known.items() if self._is_our_server(one)
             }
-            self._bell.set()
-            self._bell = trio.Event()
+            self._wakeup.set()
+            self._wakeup = trio.Event()
 
     def _is_our_server(self, agent: KnownAgent) -> bool:
         if self.cluster.conflicting and not agent.metadata.agreed:

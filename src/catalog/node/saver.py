@@ -16,7 +16,7 @@ class Saver:
         self.local = local
         self.record = record
         self.version = self._saved = 0
-        """Counts changes that survive the agent; the second is the version on the disk."""
+        """The versions of the registrations in memory and on disk."""
         self._saving = trio.Lock()
 
     async def save(self) -> None:

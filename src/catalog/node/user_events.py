@@ -33,7 +33,7 @@ class UserEvents:
         self._draw_id = draw_id
         self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
         self._index = 0
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
 
     @answers(FireEvent)
     async def fire(self, request: FireEvent) -> Event:
@@ -70,7 +70,7 @@ class UserEvents:
         if request.after is not None:
             with trio.move_on_after(request.wait):
                 while self._index == request.after:
-                    await self._bell.wait()
+                    await self._wakeup.wait()
         found = (event for event in self._events if request.name in ("", event.name))
         return EventList(tuple(found), self._index)
 
@@ -90,8 +90,8 @@ class UserEvents:
         if self._is_meant(event):
             self._events.append(event)
             self._index += 1
-            self._bell.set()
-            self._bell = trio.Event()
+            self._wakeup.set()
+            self._wakeup = trio.Event()
 
     def _is_meant(self, event: Event) -> bool:
         if event.node and not Pattern(event.node).found_in(self._gossip.name):

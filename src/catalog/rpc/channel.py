@@ -59,7 +59,7 @@ class Channel:
         self._waiting: list[bytes] = []
         self._waiting_bytes = 0
         """Bytes that were not sent yet."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self._drained = trio.Event()
         self._closed = False
         self.heard = trio.current_time()
@@ -80,7 +80,7 @@ class Channel:
             data = data[sent:]
         self._waiting.append(data)
         self._waiting_bytes += len(data)
-        self._bell.set()
+        self._wakeup.set()
 
     @property
     def full(self) -> bool:
@@ -104,8 +104,8 @@ class Channel:
     async def write(self) -> None:
         """Send queued frames until cancelled; raise one of `FAULTS` if the connection fails."""
         while True:
-            await self._bell.wait()
-            self._bell = trio.Event()
+            await self._wakeup.wait()
+            self._wakeup = trio.Event()
             await self.flush()
             self._drained.set()
             self._drained = trio.Event()

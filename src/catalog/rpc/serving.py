@@ -206,7 +206,7 @@ class Serving:
 
 
 def _answer_by_role(answer: Answer, stream: Stream, request: Request[Any], *, direct: bool) -> Any:
-    """Let only servers join Raft: they need no token for it, so their certificate must do."""
+    """Require a server certificate for `Join`, because that request needs no token."""
     if type(request) is Join:
         check_role(stream, ("server",))
     return answer(request, direct=direct)
@@ -257,7 +257,7 @@ class Calls:
                 calls += filter(None, map(self._take, frames[at : at + FRAMES_PER_STEP]))
             for call in calls[1:]:
                 self._nursery.start_soon(self._answer, *call)
-            if calls and await _watch_waiting(self._answer(*calls[0]), self._start_reader):
+            if calls and await _run_noting_suspension(self._answer(*calls[0]), self._start_reader):
                 return
 
     async def _end_if_idle(self) -> None:
@@ -336,7 +336,7 @@ class Calls:
 
 
 @types.coroutine
-def _watch_waiting(
+def _run_noting_suspension(
     work: Coroutine[Any, Any, None], on_wait: Callable[[], None]
 ) -> Generator[Any, Any, bool]:
     """Await `work`, and call `on_wait` before it first suspends; return whether it did."""

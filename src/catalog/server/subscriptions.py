@@ -34,15 +34,15 @@ class Client:
 
     used: float
     pending: dict[int, tuple[Follow | FollowKeys, Callable[[], None]]] = field(factory=dict)
-    """With the function that is attached to each topic."""
+    """Each request and its callback, by number."""
     changed: dict[int, None] = field(factory=dict)
     """Numbers of requests that may have news."""
-    bell: trio.Event = field(factory=trio.Event)
+    wakeup: trio.Event = field(factory=trio.Event)
 
     def mark(self, number: int) -> None:
         """Note that a request may have news."""
         self.changed[number] = None
-        self.bell.set()
+        self.wakeup.set()
 
 
 class Subscriptions:
@@ -74,8 +74,8 @@ class Subscriptions:
         if request.wait and not (services or prefixes):
             with trio.move_on_after(request.wait):
                 while not (services or prefixes):
-                    client.bell = trio.Event()
-                    await client.bell.wait()
+                    client.wakeup = trio.Event()
+                    await client.wakeup.wait()
                     services, prefixes = self._take(client)
         client.used = trio.current_time()
         held = client.used - begun

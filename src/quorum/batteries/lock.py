@@ -25,7 +25,7 @@ import trio
 from attrs import define, field
 
 from quorum import NOW, Client, Moment, QuorumError, Replica, Unavailable, command
-from quorum.log import tell
+from quorum.log import log_event
 
 LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""

@@ -8,13 +8,13 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.client.contexts import DEREGISTER_SECONDS, Blocks
+from catalog.client.contexts import DEREGISTER_SECONDS, ContextManagers
 from catalog.errors import Indeterminate, NoLeader
 from catalog.requests import Deregister, Register
 from catalog.values.model import Service
 
 
-class Agent(Blocks):
+class Agent(ContextManagers):
     """Records its requests, and fails on demand."""
 
     def __init__(self, nursery: trio.Nursery) -> None:

@@ -10,7 +10,7 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.client.contexts import Blocks
+from catalog.client.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
 from catalog.requests import AgentInfo, Info, Read, RenewSession, Reply, Write
 from catalog.state import Registry
@@ -28,7 +28,7 @@ from catalog.values.model import CheckState, Node, Role, Status
 JOIN = Batch((RegisterNode(Node("n", "10.0.0.1")), SetNodeHealth("n", Status.PASSING, "")))
 
 
-class Catalog(Blocks):
+class Catalog(ContextManagers):
     """A registry that answers after a moment, and does not end sessions by itself."""
 
     def __init__(self, write, nursery: trio.Nursery) -> None:
@@ -36,7 +36,7 @@ class Catalog(Blocks):
         self._nursery = nursery
         self._random = Random(1)
         self._write = write
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
         self.down = False
         self.renewals = 0
         self.writes = 0
@@ -64,7 +64,7 @@ class Catalog(Blocks):
             case Read():
                 with trio.move_on_after(request.wait):
                     while request.after is not None and self.find(request).index <= request.after:
-                        await self._bell.wait()
+                        await self._wakeup.wait()
                 return self.find(request)
         raise AssertionError(request)
 
@@ -75,8 +75,8 @@ class Catalog(Blocks):
     def do(self, command):
         stamp = round(1000 * trio.current_time())
         (answer,) = self._write(self.registry, command, stamp=stamp)
-        self._bell.set()
-        self._bell = trio.Event()
+        self._wakeup.set()
+        self._wakeup = trio.Event()
         return answer
 
     def holder(self, key):

@@ -65,7 +65,7 @@ class Process:
         """The exception of the main task."""
         self._main = main
         self._mail: deque[Callable[[], object]] = deque()
-        self._bell: trio.Event | None = None
+        self._wakeup: trio.Event | None = None
         self._scope = trio.CancelScope()
         self._nursery: trio.Nursery | None = None
         self._runner = _run.Runner(
@@ -107,8 +107,8 @@ class Process:
             if self._first:
                 self._first = False
                 next(self._loop)
-            if self._mail and self._bell is not None:
-                self._bell.set()
+            if self._mail and self._wakeup is not None:
+                self._wakeup.set()
             events: Any = []
             for _ in range(ROUNDS_MAX):
                 seconds = self._loop.send(events)
@@ -142,10 +142,10 @@ class Process:
 
     async def _read_mail(self) -> None:
         while True:
-            self._bell = trio.Event()
+            self._wakeup = trio.Event()
             while self._mail:
                 self._mail.popleft()()
-            await self._bell.wait()
+            await self._wakeup.wait()
 
 
 def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:

@@ -87,18 +87,18 @@ class Accepting(trio.abc.Listener[trio.abc.Stream]):
 
     def __init__(self) -> None:
         self._streams: deque[trio.abc.Stream] = deque()
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
 
     def take(self, stream: trio.abc.Stream) -> None:
         """Let a stream wait to be accepted."""
         self._streams.append(stream)
-        self._bell.set()
+        self._wakeup.set()
 
     async def accept(self) -> trio.abc.Stream:
         """Wait for a stream."""
         while not self._streams:
-            self._bell = trio.Event()
-            await self._bell.wait()
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
         await trio.lowlevel.checkpoint()
         return self._streams.popleft()
 
@@ -116,11 +116,11 @@ class Pipe(trio.abc.Stream):
         self._data = bytearray()
         self._ended = self._closed = False
         self._due = 0.0
-        self._bell: trio.Event | None = None
+        self._wakeup: trio.Event | None = None
 
     def open(self) -> None:
         """Initialize this end in its own process."""
-        self._bell = trio.Event()
+        self._wakeup = trio.Event()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         """Send bytes."""
@@ -135,8 +135,8 @@ class Pipe(trio.abc.Stream):
         """Return what has come; nothing at the end."""
         await trio.lowlevel.checkpoint()
         while not self._data and not self._ended:
-            self._bell = trio.Event()
-            await self._bell.wait()
+            self._wakeup = trio.Event()
+            await self._wakeup.wait()
         size = len(self._data) if max_bytes is None else max_bytes
         data = bytes(self._data[:size])
         del self._data[:size]
@@ -163,5 +163,5 @@ class Pipe(trio.abc.Stream):
             self._ended = True
         else:
             self._data += data
-        if self._bell is not None:
-            self._bell.set()
+        if self._wakeup is not None:
+            self._wakeup.set()

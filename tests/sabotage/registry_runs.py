@@ -11,7 +11,7 @@ from tests.sabotage.rows import Row, Verdict
 from tests.simulation.registry import Report, run
 from tests.simulation.registry.wan import federation
 
-__all__ = ["Troubles"]
+__all__ = ["RegistryRuns"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
@@ -19,7 +19,7 @@ SEEDS_MAX = 20
 
 
 @frozen
-class Troubles:
+class RegistryRuns:
     """Simulates seed after seed until one violates an invariant that depends on the rule."""
 
     promises: str

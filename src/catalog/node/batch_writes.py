@@ -11,10 +11,10 @@ from catalog.requests import Ask, Write
 from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
 from catalog.values.results import Applied
 
-__all__ = ["write_changes"]
+__all__ = ["write_batches"]
 
 
-async def write_changes(
+async def write_batches(
     ask: Ask, changes: Sequence[Change], tokens: Mapping[str, str]
 ) -> tuple[int, dict[str, CatalogError]]:
     """Write changes; return the index of the last one, and the errors by registration.
@@ -31,11 +31,11 @@ async def write_changes(
         run = tuple(group)
         for start in range(0, len(run), BATCH_COMMANDS_MAX):
             batch = run[start : start + BATCH_COMMANDS_MAX]
-            index = max(index, await _write(ask, batch, token, errors))
+            index = max(index, await _write_batch(ask, batch, token, errors))
     return index, errors
 
 
-async def _write(
+async def _write_batch(
     ask: Ask, changes: Sequence[Change], token: str, errors: dict[str, CatalogError]
 ) -> int:
     """Write changes with one command, or with several if it is too large; add the errors."""
@@ -51,8 +51,8 @@ async def _write(
             errors[changes[0][0]] = error
             return 0
         middle = len(changes) // 2
-        await _write(ask, changes[:middle], token, errors)
-        return await _write(ask, changes[middle:], token, errors)
+        await _write_batch(ask, changes[:middle], token, errors)
+        return await _write_batch(ask, changes[middle:], token, errors)
     for (key, _), answer in zip(changes, applied.parts or (applied,), strict=True):
         if not answer.ok:
             errors[key] = Refused(answer)
