@@ -119,7 +119,7 @@ class Parts:
 class Agent(Catalog):
     """A running agent; opened by `open_catalog`."""
 
-    AGENT_IS_REMOTE = False
+    IS_REMOTE = False
 
     def __init__(self, parts: Parts, trust: Trust | None) -> None:
         self.left = trio.Event()

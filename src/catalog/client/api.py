@@ -117,9 +117,7 @@ class Catalog(ContextManagers):
                 `data_dir`. By default true if the agent runs in another process.
 
         """
-        return await self.ask(
-            Register(service, keep=self.AGENT_IS_REMOTE if keep is None else keep)
-        )
+        return await self.ask(Register(service, keep=self.IS_REMOTE if keep is None else keep))
 
     async def deregister(self, service_id: str) -> int:
         """Remove a service; if the catalog cannot be written now, that happens later.

@@ -61,7 +61,7 @@ class ContextManagers(ABC):
     _nursery: trio.Nursery
     """For the tasks that belong to blocks."""
     _random: Random
-    AGENT_IS_REMOTE: ClassVar[bool] = True
+    IS_REMOTE: ClassVar[bool] = True
     """True if this process can go on while its agent is restarted. The agent then keeps the
     registrations of this process on its disk."""
 
@@ -116,7 +116,7 @@ class ContextManagers(ABC):
         registered: a TTL check with `deregister_critical_after` removes it.
         """
         owner = f"{time_ns():020}-{uuid4().hex[:8]}"
-        request = Register(service, keep=self.AGENT_IS_REMOTE, owner=owner)
+        request = Register(service, keep=self.IS_REMOTE, owner=owner)
         try:
             index = await self.ask(request)
         except ValueError:

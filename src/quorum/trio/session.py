@@ -82,7 +82,7 @@ class Session:
 
         """
         waited = 0.0
-        while self._next - self._below >= self._window:
+        while self._next - self._lowest_in_flight >= self._window:
             began = trio.current_time()
             await self._room.park()
             waited += trio.current_time() - began

@@ -366,7 +366,8 @@ async def test_tasks_of_one_session_hold_a_lock_one_after_the_other(catalog, aut
     async with catalog.session() as session, trio.open_nursery() as workers:
         for _ in range(5):
             workers.start_soon(work, session)
-        with trio.move_on_after(0.5):  # one that gives up is no obstacle
+        await trio.sleep(0.1)  # so that the next task is not the first holder
+        with trio.move_on_after(0.5):  # a waiter that gives up blocks no other
             await work(session)
 
     assert [1, 2, 3, 4, 5] == tokens

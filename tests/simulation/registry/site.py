@@ -251,7 +251,7 @@ class Site:
 class Agent(Catalog):
     """The agent of one process, with what its users and observers need to know of it."""
 
-    AGENT_IS_REMOTE = False
+    IS_REMOTE = False
 
     def __init__(
         self, site: Site, composed: shipped.Agent, nursery: trio.Nursery, random: Random
