@@ -62,10 +62,14 @@ class MergedReads:
         if request.replication == RAFT:
             return await self._servers(request)
         if topic not in view.indexes and not self._is_local(request):
-            if request.after is None and not view.indexes:
-                return await self._servers(request)  # the usual case, without any extra cost
-            with view.until_change(topic):
-                return await self._servers(replaced(request, replication=RAFT))
+            try:
+                if request.after is None and not view.indexes:
+                    return await self._servers(request)  # the usual case, without any extra cost
+                with view.until_change(topic):
+                    return await self._servers(replaced(request, replication=RAFT))
+            except Unavailable:
+                if topic not in view.indexes:  # else its first instance has arrived meanwhile
+                    raise
         now = replaced(request, after=None)
         raft = await self._raft(now)
         with view.until_change(topic):

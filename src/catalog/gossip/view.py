@@ -164,7 +164,8 @@ class GossipView:
             del self.by_name[names[0]][old.key]
         if new is not None:
             created = index if old is None else old.create_index
-            new = replaced(new, create_index=created, modify_index=index)
+            service = replaced(new.service, create_index=created, modify_index=index)
+            new = replaced(new, service=service, create_index=created, modify_index=index)
             self.by_name.setdefault(names[-1], {})[new.key] = new
             self._vacant.pop(names[-1], None)
         if not self.by_name[names[0]]:

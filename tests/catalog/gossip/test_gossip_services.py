@@ -9,6 +9,7 @@ import dns.message
 import httpx
 import pytest
 import trio
+import trio.testing
 
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
 from catalog.interfaces.dns.server import serve_dns
@@ -200,3 +201,12 @@ async def test_gossip_services_outlive_the_servers(mixed, agents):
     assert {"web": ()} == (await y.ask(Services(replication="gossip"))).value
     with pytest.raises(Unavailable):
         await y.services()
+
+
+async def test_a_lookup_that_waits_for_servers_finds_the_first_gossip_instance(agents):
+    """The agent has never seen a server or a gossip service when the lookup begins."""
+    agent = await agents.start("x", hold=1.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(finds, agent, "first")
+        await trio.testing.wait_all_tasks_blocked()
+        await agent.register(web("first"))
