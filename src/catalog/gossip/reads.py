@@ -20,7 +20,7 @@ from catalog.gossip.results import FINDERS, union
 from catalog.gossip.view import EVERYTHING, NAMES, SERVICES, GossipView
 from catalog.requests import Consistency, GossipServices, Handler, Lookup, Read, Reply, Services
 from catalog.state.reads import Topic
-from catalog.values.model import GOSSIP, RAFT, View
+from catalog.values.model import GOSSIP, RAFT
 from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
 
@@ -89,8 +89,8 @@ class MergedReads:
         local = await self._local(request)
         index = raft.index + local.index
         value = union(raft.value, local.value, near=getattr(request, "near", ""))
-        if isinstance(value, View):
-            value = replaced(value, index=index)
+        if isinstance(request, Lookup):
+            value = replaced(value.select(healthy=request.healthy, tag=request.tag), index=index)
         return replaced(raft, value=value, index=index, filtered=raft.filtered or local.filtered)
 
     async def _find(self, request: Read[Any]) -> Reply[Any]:
@@ -132,6 +132,8 @@ class MergedReads:
         self._unavailable.discard(request.consistency)
 
     async def _ask(self, request: Read[Any]) -> Reply[Any]:
+        if isinstance(request, Lookup):  # so that one remembered answer serves all lookups
+            request = replaced(request, healthy=False, tag=None)
         reply: Reply[Any] = unpacked(await self._servers(replaced(request, replication=RAFT)))
         if isinstance(request, Lookup):
             key = _key_of(request)
@@ -151,7 +153,7 @@ def _topic_of(request: Read[Any]) -> Topic:
 
 
 def _key_of(request: Lookup) -> Lookup:
-    """Return a lookup without the options that do not select instances; it keeps its token."""
-    return replaced(
-        request, after=None, wait=0.0, forwarded_for="", consistency=Consistency.STALE, max_age=None
+    """Return the lookups' common key for one service, order, node filter and token."""
+    return Lookup(
+        request.name, near=request.near, node_meta=request.node_meta, acl_token=request.acl_token
     )

@@ -52,6 +52,9 @@ PARALLEL = 8
 PARALLEL_UNKNOWN = 32
 """Addresses of all seeds that :func:`reconnect` tries at the same time."""
 
+RESOLVERS = 8
+"""The average number of members that resolve their seeds in each reconnect interval."""
+
 RECENT_INTERVALS = 60
 RECENT_SPEEDUP = 4
 """For so many reconnect intervals after a failure, attempts are so many times as frequent."""
@@ -192,14 +195,14 @@ def reconnect(state: State) -> None:
     """Try failed members and the seeds again, so that a healed partition becomes one cluster.
 
     Each failed member is tried by about one member in each interval, whatever the size of the
-    cluster, and so are the seeds. A member that is alone tries at each probe interval.
+    cluster, and the seeds by a few. A member that is alone tries at each probe interval.
     """
     config, others = state.config, state.members.others
     interval = config.reconnect_interval if others else config.probe_interval
     if others and state.members.died_since(state.now - RECENT_INTERVALS * interval):
         interval /= RECENT_SPEEDUP
     state.schedule.set((Due.RECONNECT, 0), state.now + min(interval, config.reconnect_interval))
-    if state.random.random() * others < 1:
+    if state.random.random() * others < RESOLVERS:
         state.effects.append(ResolveSeeds())
     chosen = [n for n in state.members.dead_names() if state.random.random() * others < 1]
     state.random.shuffle(chosen)
