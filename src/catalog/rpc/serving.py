@@ -51,7 +51,7 @@ CALLS_MAX = 512
 WAITING_MAX = 16_384
 """Active requests on one connection that may wait for a change."""
 WAITING_TOTAL_MAX = 131_072
-"""The same for all connections together: about 0.9 GB, at 7 kB each."""
+"""The same for all connections together: about 1.3 GB, at 10 kB each."""
 FRAMES_PER_STEP = 32
 """Requests of one connection that are decoded before other tasks get a turn."""
 GREETING_SECONDS_MAX = 5.0
