@@ -15,6 +15,7 @@ from catalog.access.needs import READ, WRITE, Need
 from catalog.access.resolver import Caller
 from catalog.requests import Event, EventList, Keys, LocalCheck, Member, Reply, Request
 from catalog.values.access import ANONYMOUS, HIDDEN, ResolvedToken, Token
+from catalog.values.credentials import public_check, public_service
 from catalog.values.model import (
     Coordinate,
     Instance,
@@ -114,7 +115,19 @@ class Filter:
         resource, name = ("node", self.node)
         if one.service is not None:
             resource, name = "service", one.service.name
+        if not self._shows_credentials(resource, name):
+            definition = one.definition and public_check(one.definition)
+            one = LocalCheck(one.state, definition, one.service and public_service(one.service))
         return one if self._shows(resource, name) else None
+
+    def _service(self, one: Service) -> Service | None:
+        if not self._shows("service", one.name):
+            return None
+        return one if self._shows_credentials("service", one.name) else public_service(one)
+
+    def _shows_credentials(self, resource: str, name: str) -> bool:
+        """Return true for those who may change a check: they read it, and register it again."""
+        return self.report_only or self.caller.permissions.allows(resource, WRITE, name)
 
     def _query(self, query: PreparedQuery) -> PreparedQuery | None:
         if (query.name or query.is_template) and not self._shows("query", query.name):
@@ -162,7 +175,7 @@ RULES: Final[Mapping[type, Callable[[Filter, Any], Any]]] = {
     Coordinate: _named("node", "node"),
     Member: _named("node", "name"),
     Event: _named("event", "name"),
-    Service: _named("service", "name"),
+    Service: Filter._service,  # noqa: SLF001
     View: Filter._view,  # noqa: SLF001
     Instance: Filter._instance,  # noqa: SLF001
     NodeView: Filter._node,  # noqa: SLF001

@@ -43,6 +43,7 @@ from catalog.requests import (
     Report,
     answers,
 )
+from catalog.values.credentials import public_service
 from catalog.values.limits import is_host_name
 from catalog.values.model import RAFT, Node, NodeView, Service, Status, TtlCheck
 
@@ -174,7 +175,7 @@ class AntiEntropy:
         """Return a service, after waiting for a change if the request asks for that."""
         service_id, known = request.service_id, request.unlike
         with trio.move_on_after(request.wait):
-            while known is not None and known == self.local.service(service_id):
+            while (one := self.local.service(service_id)) and known in (one, public_service(one)):
                 await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
         return self.local.service(service_id)
 

@@ -28,6 +28,7 @@ from catalog.values.commands import (
     SetCheck,
     SetNodeHealth,
 )
+from catalog.values.credentials import public_service
 from catalog.values.model import CheckState, NodeView, Role, Service
 from catalog.values.unchecked import replaced
 
@@ -65,7 +66,7 @@ def stored_after(
     for key in keys:
         ours = local.in_raft(key)
         if ours is not None:
-            service = _with_tags(ours.service, stored.get(key))
+            service = _for_catalog(ours.service, stored.get(key))
             found[key] = Stored(service, ours.states)
     return found
 
@@ -114,7 +115,7 @@ def _registered(
 ) -> Iterator[Operation]:
     """Yield the commands for one registration of the agent."""
     known = {} if theirs is None else theirs.checks
-    service = _with_tags(ours.service, theirs)
+    service = _for_catalog(ours.service, theirs)
     defined = {} if service is None else service.named_checks()
     if service is not None and (
         theirs is None or theirs.service != service or defined.keys() - known.keys()
@@ -134,8 +135,9 @@ def _registered(
             yield RegisterCheck(node, state, key)
 
 
-def _with_tags(service: Service | None, theirs: Stored | None) -> Service | None:
-    """Return a service with the catalog's tags, if others may change them there."""
+def _for_catalog(service: Service | None, theirs: Stored | None) -> Service | None:
+    """Return a service without credentials, and with the catalog's tags if they may override."""
+    service = service and public_service(service)
     if service is None or not service.enable_tag_override:
         return service
     if theirs is None or theirs.service is None:

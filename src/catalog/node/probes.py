@@ -31,6 +31,7 @@ from catalog.values.checks import (
     TcpCheck,
     UdpCheck,
 )
+from catalog.values.credentials import public_url
 from catalog.values.limits import OUTPUT_CHARS_MAX
 
 if TYPE_CHECKING:
@@ -86,7 +87,7 @@ class Clients:
 
 async def get(check: HttpCheck, clients: Clients) -> Result:
     """Make a request: 2xx passes, 429 warns, anything else is critical."""
-    what = f"{check.method} {check.url}"
+    what = f"{check.method} {public_url(check.url)}"
     try:
         import httpx  # noqa: PLC0415 - an extra
 

@@ -94,7 +94,7 @@ class PreparedQuery:
     template: Template | None = None
     dns_ttl: float | None = field(default=None, converter=seconds)
     """Seconds for which a DNS answer may be cached; `None`: the setting of the DNS server."""
-    token: str = field(default="", converter=clip, validator=check_text)
+    token: str = field(default="", repr=False, converter=clip, validator=check_text)
     """The secret of the token whose permissions apply when the query is executed. If it is
     empty, the caller's token applies."""
     create_index: int = 0
