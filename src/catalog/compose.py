@@ -50,7 +50,7 @@ from catalog.node.persistence import open_record
 from catalog.node.problems import ProblemReports
 from catalog.node.raft_cluster import RaftCluster
 from catalog.node.user_events import UserEvents
-from catalog.requests import Overview, handlers_of
+from catalog.requests import Handler, Overview, handlers_of
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, LeaderHint, NoRoute, Route, ServerRoute, shuffled
 from catalog.rpc.network import Network
@@ -282,13 +282,12 @@ def _start_gossip_services(parts: Parts) -> None:
     view = GossipView(parts.config, parts.gossip, parts.agents)
     view.refresh_all()
     publisher = Publisher(local, parts.gossip, view, serverless=serverless)
-    reads = MergedReads(
-        view,
-        parts.dispatcher.route,
-        lambda handler: parts.access.protect_reads(handler, local),
-        parts.nursery,
-        serverless=serverless,
-    )
+
+    def protect(handler: Handler) -> Handler:
+        protected = parts.access.protect_reads(handler, local)
+        return lambda request: protected(parts.dispatcher.with_caller(request))
+
+    reads = MergedReads(view, parts.dispatcher.route, protect, parts.nursery, serverless=serverless)
     parts.registrations.publisher = publisher
     servers = None if serverless else parts.dispatcher.route
     merged = MergedOverview(view, parts.agents, servers, parts.access.reader, parts.wall_clock)

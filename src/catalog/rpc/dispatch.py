@@ -57,9 +57,7 @@ class Dispatcher:
         """Return the result as `answer` does, but without `overlays`."""
         if self.cache is not None and isinstance(request, Lookup) and request.max_age is not None:
             return await self.cache.lookup(request)
-        if self.audited and (address := CALLER_ADDRESS.get()):
-            path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
-            request = replaced(request, forwarded_for=path)
+        request = self.with_caller(request)
         if self.is_elsewhere(request):
             check_forwardable(request)
             return await self._wan.ask(request)
@@ -81,6 +79,13 @@ class Dispatcher:
                 f"which does not forward it; nothing was done"
             )
         return await self.answer(request, direct=direct)
+
+    def with_caller(self, request: Request[Any]) -> Request[Any]:
+        """Add the caller's address to `Request.forwarded_for`, if there is an audit log."""
+        if self.audited and (address := CALLER_ADDRESS.get()):
+            path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
+            request = replaced(request, forwarded_for=path)
+        return request
 
     def is_elsewhere(self, request: Request[Any]) -> bool:
         """Return whether another data centre answers the request."""

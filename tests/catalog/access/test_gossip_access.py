@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
+import json
 
-from catalog import PermissionDenied, Service
+import pytest
+from attrs import evolve
+
+from catalog import PermissionDenied, Service, connect
 from catalog.config.access import AccessConfig
 from catalog.errors import TokenNotFound
 from catalog.requests import GossipServices, Lookup, Nodes, Services
@@ -55,3 +58,17 @@ async def test_only_the_configured_names_are_accepted_from_gossip(agent, agents,
 
     await eventually(has_arrived)
     assert () == (await root.lookup("db")).instances
+
+
+async def test_the_audit_log_has_the_address_of_a_gossip_read(agent, agents, acl, tmp_path):
+    """It used to have only what the caller said about itself."""
+    path = tmp_path / "audit.log"
+    client = await agents.start("c", join=[agent.address], acl=evolve(acl, audit_log=path))
+    async with connect(client.address, token=ROOT) as user:
+        await user.ask(Lookup("web", replication="gossip", forwarded_for="10.0.0.9"))
+    await agents.crash("c")
+
+    lines = map(json.loads, path.read_text().splitlines())
+    assert [["10.0.0.9", "127.0.0.1"]] == [
+        one["from"] for one in lines if one["request"] == "Lookup"
+    ]

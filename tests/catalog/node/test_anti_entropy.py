@@ -466,10 +466,7 @@ async def test_a_refused_registration_leaves_no_trace(
         "web",
         port=1,
         extensions={"x": "y" * 65_000},
-        checks=[
-            HttpCheck("http://h/", headers={str(n): "z" * 512 for n in range(64)}, id=str(n))
-            for n in range(32)
-        ],
+        checks=[HttpCheck("http://h/" + "\U0001f40d" * 8000, id=str(n)) for n in range(32)],
     )
     await anti_entropy.register(Register(Service("web"), owner="1"))
     for name in ("web", "db"):
