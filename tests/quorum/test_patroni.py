@@ -12,6 +12,7 @@ from patroni.postgresql.mpp import Null
 from benchmarks.cluster import free_ports
 from quorum.patroni import __main__ as cli
 from quorum.patroni.dcs import Quorum
+from tests.quorum.net.test_tls import Issuer
 
 
 @pytest.fixture
@@ -100,3 +101,21 @@ def test_the_command_installs_the_module_and_checks_the_witness_file(tmp_path, m
     assert runpy.run_path(str(path))[path.stem.title()] is Quorum
     assert cli.main(["witness", str(tmp_path / "witness.yml")]) == 1
     assert "must contain `scope`" in capsys.readouterr().err
+
+
+def test_a_node_is_added_over_tls(start, tmp_path):
+    """It keeps the bootstrap members in its configuration, as docs/patroni.md says."""
+    issuer, address = Issuer(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"
+
+    def tls(name):
+        issued = issuer.issue(name)
+        return {key: str(getattr(issued, key)) for key in ("certificate", "key", "authority")}
+
+    a, _, _ = (start(name, tls=tls(name)) for name in "abw")
+    assert a.take_leader()
+    new = start("c", tls=tls("c"), listen=address)
+    ctl = start("a", tls=tls("a"), patronictl=True)
+
+    ctl._store.call(lambda client: client.add_member("c", address), 30)
+
+    assert new.get_cluster().leader.name == "a"
