@@ -17,7 +17,7 @@ import json
 import os
 import sys
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain, repeat
@@ -76,7 +76,7 @@ class Load:
     def __init__(self, request: Callable[[], Awaitable[object]], *, many: int = 1) -> None:
         self.request = request
         self.many = many  # operations in a request
-        self.latencies: Counter[int] = Counter()  # microseconds: bounded, however long it runs
+        self.latencies: dict[int, int] = defaultdict(int)  # by microseconds, so it stays small
         self.errors = 0
         self.recording = False
 
@@ -110,7 +110,7 @@ class Load:
 
     def report(self, elapsed: float) -> None:
         """Say what was measured."""
-        count = self.latencies.total()
+        count = sum(self.latencies.values())
         latencies = sorted(self.latencies.items())
 
         def quantile(q: float) -> float:
@@ -183,7 +183,7 @@ async def obey(
         case "lread":
             command.pop("size", None)
             lease = command.pop("lease", False)
-            load = Load(partial(server.read_barrier, lease=lease))
+            load = Load((lambda: server.read_barrier(lease=True)) if lease else server.read_barrier)
             nursery.start_soon(partial(load.run, **command))
         case "probe":
             nursery.start_soon(probe, server)

@@ -30,7 +30,7 @@ MakeError: TypeAlias = Callable[[], QuorumError]
 
 
 class _Result(outcome.Outcome[Any]):
-    """Like `outcome.Value`, but cheaper to create and to unwrap."""
+    """Like `outcome.Value`, but cheaper, and many tasks may receive the same one."""
 
     __slots__ = ("value",)
     __setattr__ = object.__setattr__
@@ -79,6 +79,17 @@ class Waiter:
         elif self._callback is not None:
             self._callback(outcome.Value(result))
 
+    @staticmethod
+    def settle_all(waiters: Sequence[Waiter], result: object) -> None:
+        """Call `settle` on each waiter, with less work for those that are tasks."""
+        shared = _Result(result)
+        for waiter in waiters:
+            task, waiter._task = waiter._task, None  # noqa: SLF001
+            if task is None:
+                waiter.settle(result)
+            else:
+                reschedule(task, shared)
+
     def fail(self, error: QuorumError) -> None:
         """Complete the future with an error."""
         if self._task is not None:
@@ -121,8 +132,7 @@ class Group:
 
     def settle(self, result: object) -> None:
         """Give this answer to all callers."""
-        for waiter in self.waiters:
-            waiter.settle(result)
+        Waiter.settle_all(self.waiters, result)
         self.waiters.clear()
 
     def fail(self, error: MakeError) -> None:
