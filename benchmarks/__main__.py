@@ -22,7 +22,7 @@ BENCHMARKS = {
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
-    "report": "all of the cluster's, written as docs/performance.md",
+    "report": "all of the cluster's, as one page with plots",
 }
 
 

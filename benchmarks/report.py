@@ -1,6 +1,6 @@
-"""Run the benchmarks of the cluster and write what they say as docs/performance.md.
+"""Run the benchmarks of the cluster and write what they say as one page.
 
-    python -m benchmarks report [--against PEER] [--output docs/performance.md]
+    python -m benchmarks report [--against PEER] [--output report.md]
 
 `--against` goes to those that know peers. Where `py-spy` is installed, a profile of a loaded leader
 says where its time goes.
