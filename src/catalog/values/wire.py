@@ -289,7 +289,9 @@ def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
     They are immutable, and most of them are sent to many readers.
     """
     structure = converter.get_structure_hook(kind)
-    plain = cache(lambda: converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else _tagged)
+    plain: Callable[[], Any] = cache(
+        lambda: converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else _tagged
+    )
     encodings, values = Cache(), Cache()
 
     def encoded(value: object) -> Any:

@@ -69,7 +69,7 @@ class Interfaces:
         """Start what is wanted; return once it listens.
 
         Raises:
-            Failure: nobody can listen there.
+            Failure: an address is in use, or is not one of this machine.
 
         """
         for warning in self.warnings(config):
