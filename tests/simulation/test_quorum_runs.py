@@ -209,3 +209,8 @@ def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
     monkeypatch.setattr(JournalFiles, "delete_unneeded", lambda _: None)
     with pytest.raises(Violation, match="Bounded state"):
         soak(1, 60)
+
+
+def test_a_forwarded_change_does_not_outlive_the_repair():
+    """It made two servers that stay down necessary for a majority, which looked like a deadlock."""
+    assert run(2007260, steps=600).violations == []

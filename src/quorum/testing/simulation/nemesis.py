@@ -10,8 +10,8 @@ from itertools import combinations
 
 from attrs import define, evolve
 
-from quorum.core.events import MembersProposed, TransferRequested
-from quorum.core.messages import Members, NodeId
+from quorum.core.events import Event, MembersProposed, Received, TransferRequested
+from quorum.core.messages import Forward, Kind, Members, NodeId
 from quorum.storage import new_server_id
 from quorum.testing.simulation.faults import Faults
 from quorum.testing.simulation.logs import Log, is_quorum
@@ -163,10 +163,11 @@ class Nemesis:
         world.network.heal()
         world.network.extra = {}
         world.faults = world.network.faults = Faults(drift=world.faults.drift)
+        world.discards = _changes_members  # a later change could need the frozen servers
         nodes = list(world.nodes.values())
         world.random.shuffle(nodes)
         for node in nodes:
-            node.mail = [each for each in node.mail if not isinstance(each, MembersProposed)]
+            node.mail = [each for each in node.mail if not _changes_members(each)]
         for node in nodes:
             rest = {other.id for other in nodes if not other.frozen and other is not node}
             node.frozen = (
@@ -222,3 +223,9 @@ class Nemesis:
             for count in range(len(each.joining) + 1)
             for promoted in combinations(each.joining, count)
         ]
+
+
+def _changes_members(event: Event) -> bool:
+    if isinstance(event, Received):
+        return isinstance(event.message, Forward) and event.message.kind is Kind.MEMBERS
+    return isinstance(event, MembersProposed)

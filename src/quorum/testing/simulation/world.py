@@ -124,6 +124,8 @@ class World:
         self.leader: NodeId | None = None
         """The server that last announced its leadership, as a hint for clients."""
         self._queue: list[tuple[float, int, Node | None, int, Callable[..., None], Any]] = []
+        self.discards: Callable[[Event], bool] = lambda _: False
+        """Selects events that never reach a server."""
         self._sequence = count()
         for node in self.nodes.values():
             self.start(node)
@@ -191,7 +193,7 @@ class World:
 
     def post(self, node: Node, event: Event) -> None:
         """Put an event into a server's mailbox."""
-        if node.up:
+        if node.up and not self.discards(event):
             node.mail.append(event)
             self._turn_soon(node)
 
