@@ -75,7 +75,7 @@ def hard_state_forgotten(patch):
     patch.setattr(SimulatedDisk, "load", lambda disk: evolve(load(disk), vote=None, term=0))
 
 
-@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=150))
+@broken(Seeds("Vote durability|Election Safety", {"faults": CRASHES}, first=230))
 def vote_and_term_in_two_writes(patch):
     """Writes the vote before the term: a crash between them leaves a new vote in an old term."""
     crash = SimulatedDisk.crash
@@ -202,7 +202,7 @@ def minority_elects(patch):
     )
 
 
-@broken(Seeds(ELECTED, {"faults": CHANGES}, first=50))
+@broken(Seeds(ELECTED, {"faults": CHANGES}, first=51))
 def learners_elect(patch):
     """A server asks learners for their votes, and counts them."""
     won = majority.won

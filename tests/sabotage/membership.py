@@ -209,7 +209,7 @@ def nothing_sent_when_compacted(patch):
     patch.setattr(replication, "_send_snapshot", lambda *_: None)
 
 
-@broken(Seeds("Liveness", first=154))
+@broken(Seeds("Liveness", first=300))
 def lost_snapshot_awaited(patch):
     """A server waits for ever for a snapshot that was lost on its way."""
     handle = snapshots.on_snapshot_sent

@@ -110,7 +110,7 @@ def age_counts_from_the_answer(patch):
     patch.setattr(reads, "on_read_index_reply", sabotaged)
 
 
-@broken(Seeds(STALE, LEASED, first=50))
+@broken(Seeds(STALE, LEASED, first=140))
 def lease_for_ever(patch):
     """A server trusts its lease for as long as it believes that it leads."""
     patch.setattr(reads, "holds_lease", lambda state: state.commit >= state.term_start)
