@@ -386,10 +386,10 @@ class State:
         each datagram.
         """
         peer = self.members.get(reader)
+        if peer is not None and not peer.health and self.pending_leave is None:
+            return ()  # the usual case: both are alive
         told = Health.ALIVE if self.config.buddy else Health.SUSPECT
         must_know = peer is not None and peer.health > told
-        if not must_know and not self.has_left:
-            return ()
         first: list[bytes] = []
         if self.has_left:
             first.append(self.encode(update_of(self.members.myself)))

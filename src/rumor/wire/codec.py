@@ -45,6 +45,7 @@ from rumor.wire.fields import (
     each,
     gossip_item,
 )
+from rumor.wire.probes import read_probe, write_probe
 
 MAGIC: Final = b"RUM1"
 """The first bytes of every stream."""
@@ -94,6 +95,7 @@ class Wire:
         self._stream_bytes_max = stream_bytes_max
         self._label = lru_cache(LABELS_MAX)(lambda reader: label(cluster, reader))
         self._mine = self._label(name)
+        self._head = _VERSION + self._mine
         self._anybody = self._label("")
 
     def pack(self, reader: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
@@ -104,6 +106,8 @@ class Wire:
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
         """Read a datagram, or raise :class:`~rumor.errors.ProtocolError`."""
+        if data.startswith(self._head) and (probe := read_probe(data, len(self._head))):
+            return probe, ()
         message, items = as_list(self._open(data, (self._mine,), DATAGRAM_BYTES_MAX), 2)
         return build(MESSAGES, message), () if items == [] else _gossip_items(items)
 
@@ -149,7 +153,7 @@ def label(cluster: str, reader: Name) -> bytes:
 
 def encode(item: GossipItem | Message) -> bytes:
     """Encode one gossip item or message, as :class:`~rumor.core.swim.Swim` needs it."""
-    return cbor2.dumps(encoded_fields(item))
+    return write_probe(item) or cbor2.dumps(encoded_fields(item))
 
 
 def encode_meta(meta: Mapping[str, str]) -> bytes:

@@ -11,7 +11,6 @@ from typing import Any, Final
 import attrs
 
 from rumor.core.messages import (
-    Ack,
     Coordinate,
     Dead,
     Gossip,
@@ -36,7 +35,7 @@ def encoded_fields(item: GossipItem | Message | Request | Reply) -> list[Any]:
     """Return the list that represents an item in CBOR: its kind and its fields."""
     cls = type(item)
     values = _GETTERS[cls](item)
-    if cls not in _PLAIN and not (type(item) is Ack and item.coordinate is None):
+    if cls not in _PLAIN:
         values = map(_encodable, values)
     return [KINDS[cls], *values]
 
