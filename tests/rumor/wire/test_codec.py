@@ -291,9 +291,9 @@ def test_nothing_is_coerced(message: Any, gossip: Any) -> None:
 def test_records_must_make_sense(peer: Any) -> None:
     """A suspect has an accuser, an alive member has none, and there are four healths."""
     right = ["x", ["10.0.0.1", 1], 1, 0, b"", None, 0]
-    WIRE.unpack_request(HEAD + cbor2.dumps([1, [right], [], [], [], 0]))
+    WIRE.unpack_request(HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], []]))
     with pytest.raises(ProtocolError):
-        WIRE.unpack_request(HEAD + cbor2.dumps([1, [peer], [], [], [], 0]))
+        WIRE.unpack_request(HEAD + cbor2.dumps([1, [peer], [], [], [], 0, [], []]))
 
 
 @pytest.mark.parametrize(
