@@ -112,7 +112,7 @@ async def test_clients_and_silent_callers_share_one_limit(monkeypatch):
     monkeypatch.setattr(client_port, "CLIENTS_MAX", 4)
     monkeypatch.setattr(client_port, "SPARE_CONNECTIONS", 1)
     port = client_port.ClientPort("a", None)
-    port.serve = pytest.fail  # no caller completes its handshake
+    monkeypatch.setattr(port, "serve", pytest.fail)  # no caller completes its handshake
     async with AsyncExitStack() as stack, trio.open_nursery() as tasks:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         await stack.enter_async_context(listener)
