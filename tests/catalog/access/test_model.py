@@ -196,11 +196,12 @@ def leaks(model: Model, request: str, response: str) -> Iterator[str]:
 @pytest.mark.parametrize("default", ["deny", "allow"])
 async def test_all_requests_agree_with_the_model(agents, nursery, default):
     """For the anonymous token, an unknown one, and random ones."""
-    acl = AccessConfig(enabled=True, default_policy=default, agent="root")
+    acl = AccessConfig(enabled=True, default_policy=default, agent="root", gossip_services=["*"])
     agent = await agents.start(
         "n1", server=True, bootstrap_expect=1, acl=acl, bind_wan="127.0.0.1:0"
     )
     root = agent.with_token((await agent.ask(r.Bootstrap("root"))).secret)
+    await root.register(evolve(cases.LOCAL, id="by-gossip", checks=(), replication="gossip"))
     await root.ask(r.FireEvent("ev", b"event-payload"))
     await root.ask(r.ChangeAccess(SetPolicy(Policy(cases.OTHER, "kept"))))
     await root.ask(r.ChangeAccess(SetRole(Role(cases.OTHER, "kept"))))
