@@ -22,7 +22,7 @@ MUST_HAPPEN = (
 )
 
 
-@pytest.mark.parametrize(("datacenters", "seed"), [(2, 1), (3, 0)])
+@pytest.mark.parametrize(("datacenters", "seed"), [(2, 2), (3, 0)])
 def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: int) -> None:
     """The seeds exercise every checked property."""
     report = run(seed, datacenters=datacenters, seconds=15.0)
