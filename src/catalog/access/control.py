@@ -111,7 +111,10 @@ class AccessControl:
         if not self._primary:
             handlers = {**handlers, **handlers_of(access)}
             self.authorizer.resolver = ReplicaResolver(
-                replica, datacenter=config.datacenter, default=DEFAULTS[config.acl.default_policy]
+                replica,
+                datacenter=config.datacenter,
+                default=DEFAULTS[config.acl.default_policy],
+                initial=config.acl.initial_management,
             )
         facts = RegistryFacts(config.name, replica.registry)
         protected = self.authorizer.protected(handlers, facts, replica.server)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from hmac import compare_digest
 from math import inf
 from time import time
 from typing import Final, Protocol
@@ -78,7 +79,11 @@ class Resolver(Protocol):
 class ReplicaResolver:
     """Looks into the replica of a server."""
 
-    def __init__(self, replica: Replica, *, datacenter: str, default: Access) -> None:
+    def __init__(
+        self, replica: Replica, *, datacenter: str, default: Access, initial: str = ""
+    ) -> None:
+        self._initial = initial
+        """The configured management token, which a new leader creates in a moment."""
         self._replica = replica
         self._datacenter = datacenter
         self._default = default
@@ -99,6 +104,10 @@ class ReplicaResolver:
             except quorum.QuorumError as error:
                 raise NoLeader(f"it is not known whether the token exists: {error}") from error
             caller = self._find(secret)
+        if caller is None and compare_digest(secret.encode(), self._initial.encode()):
+            with trio.move_on_after(REFRESH_SECONDS):
+                while (caller := self._find(secret)) is None:
+                    await self._replica.registry.wait_change(("access", ""))
         if caller is None:
             raise not_found(self._replica.registry.tables.access)
         return caller

@@ -16,7 +16,15 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from catalog.errors import CatalogError, NotRegistered, PermissionDenied, ProtocolError, Refused
+from catalog.errors import (
+    CatalogError,
+    NoLeader,
+    NoServers,
+    NotRegistered,
+    PermissionDenied,
+    ProtocolError,
+    Refused,
+)
 from catalog.gossip.publisher import Publisher
 from catalog.node.batch_writes import write_batches
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
@@ -350,8 +358,11 @@ class AntiEntropy:
                 self._wakeup.set()  # the servers may have an earlier registration with this ID
                 return published
             index = await self.settle()
-        except BaseException:
+        except BaseException as error:
             self._wakeup.set()  # `run` writes it later
+            if isinstance(error, NoLeader | NoServers):
+                why = str(error).removesuffix("; nothing was written")
+                error.args = (f"{why}; the agent keeps the change, and publishes it when it can",)
             raise
         if key in self._errors:
             self._wakeup.set()  # `run` writes what the caller restores

@@ -33,12 +33,15 @@ from catalog.values.checks import (
 )
 from catalog.values.credentials import public_url
 from catalog.values.limits import OUTPUT_CHARS_MAX
+from quorumkit.errors import first_error
 
 if TYPE_CHECKING:
     import httpx
 
 Result: TypeAlias = tuple[Status, str]
 
+CAUSES_MAX = 8
+"""How many chained exceptions are searched for the system's reason."""
 TOO_MANY_REQUESTS: Final = 429
 """The one status that is a warning, as in Consul: the service runs, but is overloaded."""
 REDIRECTS_MAX: Final = 10
@@ -106,7 +109,7 @@ async def get(check: HttpCheck, clients: Clients) -> Result:
         ) as response:
             body = await _beginning(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {str(error) or type(error).__name__}"
+        return Status.CRITICAL, f"{what}: {_reason(error)}"
     code = response.status_code
     text = body.decode(errors="replace")
     output = f"{what}: {code} {response.reason_phrase}: {text}"
@@ -149,7 +152,7 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
         ) as response:
             body = await _beginning(response)
     except (httpx.HTTPError, httpx.InvalidURL, ValueError) as error:
-        return Status.CRITICAL, f"{what}: {str(error) or type(error).__name__}"
+        return Status.CRITICAL, f"{what}: {_reason(error)}"
     # The message is a flag, its length in four bytes, and field 1 (a varint): the status.
     if response.status_code == 200 and len(body) >= 7 and body[0] == 0 and body[5] == 0x08:
         state = body[6]
@@ -164,9 +167,19 @@ async def connect(address: str) -> Result:
         host, port = parse_address(address)
         stream = await trio.open_tcp_stream(host, port)
     except (ConfigError, OSError, UnicodeError) as error:
-        return Status.CRITICAL, f"connect to {address}: {error}"
+        return Status.CRITICAL, f"connect to {address}: {_reason(error)}"
     await trio.aclose_forcefully(stream)
     return Status.PASSING, f"connect to {address}: success"
+
+
+def _reason(error: BaseException) -> str:
+    """Return an error's text, and the system's reason if a connection failed."""
+    text = str(error) or type(error).__name__
+    for _ in range(CAUSES_MAX):
+        if isinstance(error, ConnectionError) and error.errno:
+            return f"{text} ({os.strerror(error.errno)})"
+        error = first_error(error.__cause__ or error.__context__ or error)
+    return text
 
 
 async def datagram(address: str, seconds: float) -> Result:

@@ -121,7 +121,11 @@ class SharedListener:
                     await protocol.ready.wait()
                     accepted = protocol.offer(stream)
             elif magic:
-                log.warning("a connection that began with %r was closed", magic)
+                log.warning(
+                    "a connection that began with %r was closed: this port speaks only the agents' "
+                    "own protocols, not HTTP or plain TLS",
+                    magic,
+                )
         except OSError:
             pass  # the caller has closed it again
         finally:

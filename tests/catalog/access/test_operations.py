@@ -14,6 +14,7 @@ import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
 from catalog import requests as r
 from catalog.access.audit import open_audit
+from catalog.access.server import AccessServer
 from catalog.values.access import DeletePolicy, Policy, SetPolicy, SetToken, Token
 from catalog.values.commands import SetQuery
 from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService
@@ -193,3 +194,20 @@ async def test_a_slow_command_is_logged_without_its_secret(agent, make_token, mo
     secret = await make_token(agent, READ_A)
     assert "the state machine took" in caplog.text
     assert secret not in repr([vars(record) for record in caplog.records])
+
+
+async def test_the_configured_management_token_works_from_the_start(agents, acl, monkeypatch):
+    """A request may arrive after the election, and before the leader has created the token."""
+    run = AccessServer.run
+
+    async def late(self: AccessServer) -> None:
+        await elected.wait()
+        await trio.sleep(0.1)
+        await run(self)
+
+    elected = trio.Event()
+    monkeypatch.setattr(AccessServer, "run", late)
+    server = await agents.start("s1", server=True, bootstrap_expect=1, acl=acl)
+    await server.wait_leader()
+    elected.set()
+    await server.ask(r.Tokens(acl_token="root"))

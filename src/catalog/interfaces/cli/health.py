@@ -85,7 +85,7 @@ def _show(report: HealthReport, options: argparse.Namespace) -> None:
             one.standing,
             "other cluster" if one.name in report.conflicting else _role(one),
             yes_or_no(one.healthy),
-            f"{one.stable:.0f} s",
+            f"{one.stable:.0f} s" if one.stable else "-",
             "-" if one.contact is None else f"{one.contact:.3f} s",
             "-" if one.last_index is None else one.last_index,
         )

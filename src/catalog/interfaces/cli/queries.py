@@ -9,7 +9,7 @@ import catalog
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
-from catalog.interfaces.cli.output import print_json, print_table, say
+from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
 from catalog.requests import Consistency, Coordinates, Info, Member, MemberHealth
 from catalog.requests.datacenters import Datacenters
 from catalog.values.model import CheckState, Instance, Status
@@ -166,6 +166,10 @@ async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:
     for name, value in found.items():
         if isinstance(value, dict):
             text = ", ".join(f"{key} ({there})" for key, there in value.items()) or "-"
+        elif isinstance(value, bool):
+            text = yes_or_no(value)
+        elif name == "uptime":
+            text = f"{value:.0f} s"
         else:
             text = "-" if value in (None, "") else str(value)
         say(f"{name.replace('_', ' '):<{width}}  {text}")

@@ -9,7 +9,7 @@ from typing import Final
 
 from starlette.responses import Response, StreamingResponse
 
-from catalog.errors import AccessDisabled, ProtocolError, Unavailable
+from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -46,7 +46,7 @@ async def _compressed(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator
 async def put(call: Call) -> Response:
     """Replace the whole registry with the contents of a snapshot, compressed or not."""
     # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
-    with suppress(AccessDisabled, Unavailable):
+    with suppress(AccessDisabled, NoLeader, NoServers):
         await call.ask(Policies())
     body = await read_bytes(
         call.request, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
