@@ -198,6 +198,9 @@ async def test_pretty_json_is_indented(web):
 class Silent:
     """A catalog that refuses every request."""
 
+    def with_token(self, _secret):
+        return self
+
     def at(self, datacenter: str) -> Silent:
         """Return the same catalog for every data centre."""
         return self
