@@ -68,7 +68,8 @@ class RateLimit:
         """
         if self._per_client == self._total.rate == inf:
             return
-        own = self._clients[client] = self._clients.pop(client, None) or Bucket(self._per_client)
+        known = self._clients.pop(client, None)
+        own = self._clients[client] = known or Bucket(self._per_client)
         if len(self._clients) > CLIENTS_MAX:
             self._clients.popitem(last=False)
         if delay := own.delay(now):
