@@ -94,6 +94,7 @@ class Agent(AgentProperties[AsyncioCallers]):
     broadcast = awaited(rumor.Agent.broadcast)
     distance = awaited(as_async(rumor.Agent.distance))
     coordinate_of = awaited(as_async(rumor.Agent.coordinate_of))
+    lost_probes = awaited(as_async(rumor.Agent.lost_probes))
     statistics = awaited(as_async(rumor.Agent.statistics))
     query = context(rumor.Agent.query, Poll)
     subscribe = context(rumor.Agent.subscribe, Subscription)

@@ -113,6 +113,7 @@ class Agent(AgentProperties[ThreadCallers]):
     broadcast = blocking(rumor.Agent.broadcast)
     distance = blocking(as_async(rumor.Agent.distance))
     coordinate_of = blocking(as_async(rumor.Agent.coordinate_of))
+    lost_probes = blocking(as_async(rumor.Agent.lost_probes))
     statistics = blocking(as_async(rumor.Agent.statistics))
     query = context(rumor.Agent.query, Poll)
     subscribe = context(rumor.Agent.subscribe, Subscription)
