@@ -14,7 +14,7 @@ from attrs import define, field
 
 import rumor
 from catalog import Agent, AgentConfig, open_catalog
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import Command
 from catalog.values.results import Applied
 from catalog.values.wire import encode

@@ -16,7 +16,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import state
 from catalog.client.locks import LiveSession
 from catalog.client.subscriptions import Following
 from catalog.node import anti_entropy
@@ -26,10 +25,11 @@ from catalog.requests import Consistency
 from catalog.server import leases, reconcile
 from catalog.server.leases import SessionClock
 from catalog.server.replica import Replica
-from catalog.state import Registry
+from catalog.state import registry as state_machine
 from catalog.state.history import History
 from catalog.state.keys import KeyTable
 from catalog.state.locks import Locks
+from catalog.state.registry import Registry
 from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import DeregisterService
 from catalog.values.wire import LogCommand, loads
@@ -263,7 +263,9 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
 )
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A server validates commands when they are applied: a later version would refuse old ones."""
-    patch.setattr(state, "decode", lambda payload: loads(payload, LogCommand, validate=True))
+    patch.setattr(
+        state_machine, "decode", lambda payload: loads(payload, LogCommand, validate=True)
+    )
 
 
 @broken(

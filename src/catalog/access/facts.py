@@ -5,7 +5,7 @@ from __future__ import annotations
 from attrs import frozen
 
 from catalog.node.local import NODE, LocalState
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.model import Node
 from catalog.values.prepared_queries import PreparedQuery
 

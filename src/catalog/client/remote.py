@@ -22,7 +22,7 @@ from catalog.config.tls import Trust
 from catalog.errors import CatalogError, NoServers, PermissionDenied
 from catalog.requests import Answerer, Info, MemberHealth, Members, Request
 from catalog.rpc.connections import SocketConnections, open_connections
-from catalog.rpc.forward import Forwarder, Hold, shuffled
+from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
 from catalog.values.model import Role
 from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
@@ -143,7 +143,7 @@ async def connect(
     home = parse_address(address)
     failure: Exception | None = None
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
-        await _reach(connections, home, Hold(hold if wait else 0.0, Random()))
+        await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
         async with trio.open_nursery() as nursery:
             client = Client(connections, home, nursery, hold=hold, token=token)
             nursery.start_soon(client.watch_agent)
@@ -157,7 +157,7 @@ async def connect(
         raise failure
 
 
-async def _reach(connections: SocketConnections, address: Address, hold: Hold) -> None:
+async def _reach(connections: SocketConnections, address: Address, budget: RetryBudget) -> None:
     """Make the first connection; an agent that refuses the handshake is not tried again."""
     while True:
         try:
@@ -165,4 +165,4 @@ async def _reach(connections: SocketConnections, address: Address, hold: Hold) -
         except NoServers as error:
             if not isinstance(error.__cause__, OSError | trio.TooSlowError):
                 raise
-            await hold.pause(error)
+            await budget.pause(error)

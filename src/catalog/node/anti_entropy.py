@@ -262,7 +262,7 @@ class AntiEntropy:
             nursery.start_soon(self._run_expiry)
             while self.publisher is None or not self.publisher.serverless:
                 self._wakeup = trio.Event()
-                await self._synchronize(trio.current_time())
+                await self._run_round(trio.current_time())
                 with trio.move_on_at(self._compare_at):
                     await self._wakeup.wait()
 
@@ -296,16 +296,16 @@ class AntiEntropy:
         self._disk.record = None
         for service_id in self.local.services:
             self.local.deregister(service_id)
-        await self.settle()
+        await self.flush()
 
-    async def settle(self) -> int:
+    async def flush(self) -> int:
         """Return the index at which the catalog has all changes made until now; write if needed.
 
         Errors of the request to the servers are raised. The changes are then written later.
         """
         async with self._writing:
             if self.local.changed:
-                await self._write_changes(outputs=False)
+                await self._sync(outputs=False)
             return self._index
 
     async def _expire(self, now: float) -> None:
@@ -323,16 +323,16 @@ class AntiEntropy:
         if expired or removed:
             self._wakeup.set()
 
-    async def _synchronize(self, now: float) -> None:
+    async def _run_round(self, now: float) -> None:
         """Write what changed, or compare everything if it is time to."""
         try:
             if now < self._compare_at:
-                await self.settle()
+                await self.flush()
                 return
             outputs = now >= self._outputs_at
             async with self._writing:
                 self._stored = None
-                await self._write_changes(outputs=outputs)
+                await self._sync(outputs=outputs)
         except CatalogError as error:
             level = logging.INFO if now < self._started + RETURN_SECONDS else logging.WARNING
             log.log(level, "changes on this node do not reach the catalog: %s", error)
@@ -357,7 +357,7 @@ class AntiEntropy:
             if published is not None:
                 self._wakeup.set()  # the servers may have an earlier registration with this ID
                 return published
-            index = await self.settle()
+            index = await self.flush()
         except BaseException as error:
             self._wakeup.set()  # `run` writes it later
             if isinstance(error, NoLeader | NoServers):
@@ -378,15 +378,15 @@ class AntiEntropy:
             self._checks_wakeup.set()
             self._checks_wakeup = trio.Event()
 
-    async def _write_changes(self, *, outputs: bool) -> None:
+    async def _sync(self, *, outputs: bool) -> None:
         """Write the changed registrations, or everything that differs after reading the catalog."""
-        if await self._write_difference(outputs=outputs):
+        if await self._sync_once(outputs=outputs):
             return
         # Others may have changed this node in the catalog, or removed it: read it again.
         self._stored = None
-        await self._write_difference(outputs=outputs)
+        await self._sync_once(outputs=outputs)
 
-    async def _write_difference(self, *, outputs: bool) -> bool:
+    async def _sync_once(self, *, outputs: bool) -> bool:
         """Write what differs as far as we know; return false if a command was refused."""
         local = self.local
         stored, self._stored = self._stored, None  # after an error it must be read again
@@ -402,7 +402,7 @@ class AntiEntropy:
                 changed = found | changed
             changes = difference(local, stored, changed, outputs=outputs)
             written = stored_after(local, stored or {}, changed)
-            errors = await self._write(changes)
+            errors = await self._submit(changes)
             if stored is None and NODE in errors:  # without access to it, nothing is removed
                 errors |= dict.fromkeys(changed.keys() - local.registrations.keys(), errors[NODE])
         except BaseException:
@@ -429,7 +429,7 @@ class AntiEntropy:
             return False
         return self._disk.record is None or service_id in self._returning
 
-    async def _write(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
+    async def _submit(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
         """Write commands; return the errors by registration."""
         known = self.local.registrations
         tokens = {key: known[key].token for key, _ in changes if key in known}

@@ -4,8 +4,8 @@ A server answers from its own replica, and forwards what only the leader can do 
 others forward each request to some server, and stay with it while it answers (`Forwarder`).
 
 An election takes a moment. Until it is over requests are held: they are tried again until one
-succeeds or the time is up (`Hold`; Consul's `rpc_hold_timeout`). A request whose outcome is unknown
-is only sent again if it is `REPEATABLE`; otherwise the caller gets `Indeterminate`.
+succeeds or the time is up (`RetryBudget`; Consul's `rpc_hold_timeout`). A request whose outcome
+is unknown is only sent again if it is `REPEATABLE`; otherwise the caller gets `Indeterminate`.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Route(Protocol):
         """Return the result; with `direct` fail instead of forwarding the request."""
 
 
-class Hold:
+class RetryBudget:
     """Paces the attempts at one request until its time is up."""
 
     def __init__(self, seconds: float, random: Random) -> None:
@@ -103,7 +103,7 @@ class ServerRoute:
 
     async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:
         """See `Route.ask`."""
-        hold = Hold(self._hold, self._random)
+        budget = RetryBudget(self._hold, self._random)
         while True:
             leader = None
             try:
@@ -133,7 +133,7 @@ class ServerRoute:
                     error = NoLeader(str(refusal))
                 except Unreachable:
                     pass
-            await hold.pause(error)
+            await budget.pause(error)
 
     def _others(self, request: Request[Any], leader: str | None) -> list[Address]:
         """Return the servers that can perhaps answer what this one cannot.
@@ -262,7 +262,7 @@ class Forwarder:
         """See `Route.ask`; `hold` replaces the usual time, 0 means: try each agent once."""
         if direct:
             raise NotLeading("this agent is not a server")
-        held = Hold(self._hold if hold is None else hold, self._random)
+        budget = RetryBudget(self._hold if hold is None else hold, self._random)
         patience = self._hold + request.patience + PATIENCE_SECONDS
         if request.datacenter:
             patience += self._detour
@@ -292,7 +292,7 @@ class Forwarder:
                     return answer
                 if self._current == address:
                     self._current = None
-            await held.pause(error)
+            await budget.pause(error)
 
     def _in_order(self, preferred: Address | None) -> Iterator[Address]:
         """Yield the agents to ask: first the preferred one, last those in doubt."""

@@ -23,7 +23,7 @@ from attrs import evolve, field, frozen
 from attrs.validators import instance_of
 
 from catalog.requests import MemberHealth
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeregisterNode,
     Operation,

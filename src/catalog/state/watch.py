@@ -13,7 +13,8 @@ from typing import TypeAlias
 
 import trio
 
-from catalog.state import Registry, Topic
+from catalog.state.reads import Topic
+from catalog.state.registry import Registry
 from catalog.state.tables import Tables
 from catalog.values.results import Applied
 from quorum.core.messages import Entries

@@ -37,4 +37,4 @@ def on_owner_gone(state: State, name: Name) -> None:
     """Tell the other process with this name that the owner is dead or has left."""
     rival = state.rivals.pop(name, None)
     if rival is not None:
-        state.send(rival, Gossip(), reader=name)
+        state.send(rival, Gossip(), recipient=name)

@@ -53,7 +53,7 @@ def continue_leave(state: State) -> None:
     for peer in state.members.sample(state.config.leave_acks, state.random, without=without):
         sequence = state.next_sequence()
         leave.pings[sequence] = peer.name
-        state.send(peer.address, Ping(sequence, state.me, peer.name), reader=peer.name)
+        state.send(peer.address, Ping(sequence, state.me, peer.name), recipient=peer.name)
 
 
 def on_leave_ack(state: State, ack: Ack) -> None:

@@ -64,7 +64,7 @@ def begin_period(state: State) -> None:
     probe = state.probe = Probe(state.next_sequence(), target, address, state.now, scale)
     state.schedule.set((Due.ACK, 0), state.now + scale * config.probe_timeout)
     ping = Ping(probe.sequence, state.me, target, anti_entropy.fingerprint_for_ping(state))
-    state.send(address, ping, reader=target)
+    state.send(address, ping, recipient=target)
 
 
 def _postpone_chores(state: State) -> None:
@@ -87,7 +87,7 @@ def ask_helpers(state: State) -> None:
     for helper in state.members.sample(config.indirect_probes, state.random, without=without):
         probe.helpers[helper.name] = False
         request = PingRequest(probe.sequence, state.me, probe.target, target.address)
-        state.send(helper.address, request, reader=helper.name)
+        state.send(helper.address, request, recipient=helper.name)
     if config.stream_probe:
         probe.ticket = state.next_sequence()
         ping = StreamPing(probe.target)
@@ -105,7 +105,7 @@ def on_ping(state: State, source: Address, ping: Ping) -> None:
     if ping.target == state.me:
         has_coordinate = ping.sequence % COORDINATE_EVERY == 0
         ack = Ack(ping.sequence, state.me, state.vivaldi.point if has_coordinate else None)
-        state.send(source, ack, reader=ping.source)
+        state.send(source, ack, recipient=ping.source)
         if ping.fingerprint is not None:
             anti_entropy.on_fingerprint(state, ping.source, source, ping.fingerprint)
 
@@ -121,7 +121,7 @@ def on_ping_request(state: State, source: Address, request: PingRequest) -> None
     state.schedule.set((Due.NACK, sequence), state.now + NACK_FRACTION * timeout)
     state.schedule.set((Due.RELAY, sequence), state.now + state.config.probe_interval)
     ping = Ping(sequence, state.me, request.target)
-    state.send(request.address, ping, reader=request.target)
+    state.send(request.address, ping, recipient=request.target)
 
 
 def on_ack(state: State, ack: Ack) -> None:
@@ -140,7 +140,7 @@ def on_ack(state: State, ack: Ack) -> None:
     relay = state.relays.get(ack.sequence)
     if relay is not None and relay.target == ack.source:
         relayed = Ack(relay.sequence, ack.source, relayed=True)
-        state.send(relay.address, relayed, reader=relay.source)
+        state.send(relay.address, relayed, recipient=relay.source)
         state.schedule.cancel((Due.NACK, ack.sequence))
         forget_relay(state, ack.sequence)
 
@@ -187,7 +187,7 @@ def on_nack(state: State, nack: Nack) -> None:
 def send_nack(state: State, sequence: int) -> None:
     """Tell the member that asked for help that the target has not answered yet."""
     relay = state.relays[sequence]
-    state.send(relay.address, Nack(relay.sequence, state.me), reader=relay.source)
+    state.send(relay.address, Nack(relay.sequence, state.me), recipient=relay.source)
 
 
 def forget_relay(state: State, sequence: int) -> None:

@@ -101,7 +101,7 @@ def on_relay(state: State, relay: QueryRelay) -> None:
         on_answer(state, relay.answer)
     elif is_live(state, relay.target):
         address = state.members.view[relay.target].address
-        state.send(address, relay.answer, reader=relay.target)
+        state.send(address, relay.answer, recipient=relay.target)
 
 
 def close(state: State, sequence: int) -> None:
@@ -129,7 +129,7 @@ def _send_answer(state: State, query: Query, message: QueryAck | QueryAnswer) ->
     if query.origin == state.me:
         on_answer(state, message)
         return
-    state.send(query.address, message, reader=query.origin)
+    state.send(query.address, message, recipient=query.origin)
     without = (query.origin,)
     for peer in state.members.sample(query.relays, state.random, without=without):
-        state.send(peer.address, QueryRelay(query.origin, message), reader=peer.name)
+        state.send(peer.address, QueryRelay(query.origin, message), recipient=peer.name)

@@ -285,15 +285,15 @@ class State:
         self.sequence += 1
         return self.sequence
 
-    def send(self, to: Address, message: Message, *, reader: Name) -> None:
-        """Send a datagram to the member `reader` at the end of the step."""
-        self.outbox.append((to, message, reader))
+    def send(self, to: Address, message: Message, *, recipient: Name) -> None:
+        """Send a datagram to the member `recipient` at the end of the step."""
+        self.outbox.append((to, message, recipient))
 
-    def send_items(self, to: Address, reader: Name, *items: GossipItem) -> None:
+    def send_items(self, to: Address, recipient: Name, *items: GossipItem) -> None:
         """Send a datagram with these gossip items only."""
         message = Gossip()
         gossip = tuple(map(self.encode, items))
-        self.effects.append(Send(to, reader, message, self.encode(message), gossip))
+        self.effects.append(Send(to, recipient, message, self.encode(message), gossip))
 
     def shorten_suspicion(self, name: Name) -> None:
         """Let a suspicion last for the shortest time, as if it had been confirmed often enough."""
@@ -305,7 +305,7 @@ class State:
     def gossip(self) -> None:
         """Send the gossip items of the backlog to some random members."""
         for peer in self.members.sample(self.config.gossip_nodes, self.random):
-            self.send(peer.address, Gossip(), reader=peer.name)
+            self.send(peer.address, Gossip(), recipient=peer.name)
 
     def gossip_round(self) -> None:
         """Gossip with some random members, and with one that died lately, so that it can refute."""
@@ -313,7 +313,7 @@ class State:
         dead = self.members.died_since(self.now - self.config.gossip_to_dead)
         if dead:
             peer = self.members.view[self.random.choice(dead)]
-            self.send(peer.address, Gossip(), reader=peer.name)
+            self.send(peer.address, Gossip(), recipient=peer.name)
 
     def flush(self) -> list[Effect]:
         """Return the effects of this step, with gossip items in each datagram.
@@ -347,8 +347,8 @@ class State:
     def _gossip_to_successor(self) -> None:
         """Send a datagram to the successor, unless this step sends one to it anyway."""
         peer = self.members.successor
-        if peer is not None and all(reader != peer.name for _, _, reader in self.outbox):
-            self.send(peer.address, Gossip(), reader=peer.name)
+        if peer is not None and all(recipient != peer.name for _, _, recipient in self.outbox):
+            self.send(peer.address, Gossip(), recipient=peer.name)
 
     def _pack(self) -> None:
         """Encode the datagrams of this step, and fill them with gossip items."""
@@ -358,10 +358,10 @@ class State:
             size = max(self.members.size, MEMBERS_MIN)
             limit = transmit_limit(self.config.transmit_multiplier, size)
         space = self.datagram_room
-        for to, message, reader in self.outbox:
+        for to, message, recipient in self.outbox:
             data = self.encode(message)
             room = space - len(data)
-            gossip = first = self._first_items(reader, room)
+            gossip = first = self._first_items(recipient, room)
             if limit:
                 items = backlog.draw(room - sum(map(len, first)), limit)
                 gossip = (*first, *(item for item in items if item not in first))
@@ -369,7 +369,7 @@ class State:
                 gossip += self.ihaves.draw(room - sum(map(len, gossip)), limit)
                 gossip += announced.draw(room - sum(map(len, gossip)), ANNOUNCEMENTS)
             if gossip or not isinstance(message, Gossip):
-                self.effects.append(Send(to, reader, message, data, gossip))
+                self.effects.append(Send(to, recipient, message, data, gossip))
         self.outbox.clear()
         for key in backlog.finished:
             if isinstance(key, tuple):
@@ -378,18 +378,18 @@ class State:
         self.ihaves.finished.clear()
         announced.finished.clear()
 
-    def _first_items(self, reader: Name, room: int) -> tuple[bytes, ...]:
-        """Return the items that a datagram to `reader` must begin with, if there is room.
+    def _first_items(self, recipient: Name, room: int) -> tuple[bytes, ...]:
+        """Return the items that a datagram to `recipient` must begin with, if there is room.
 
         A suspect is told on each datagram to it, so that it can refute soon (Lifeguard's buddy
         system); so is a member that counts as dead or left. A member that has left says so in
         each datagram.
         """
-        peer = self.members.get(reader)
+        peer = self.members.get(recipient)
         if peer is not None and not peer.health and self.pending_leave is None:
             return ()  # the usual case: both are alive
-        told = Health.ALIVE if self.config.buddy else Health.SUSPECT
-        must_know = peer is not None and peer.health > told
+        tell_above = Health.ALIVE if self.config.buddy else Health.SUSPECT
+        must_know = peer is not None and peer.health > tell_above
         first: list[bytes] = []
         if self.has_left:
             first.append(self.encode(update_of(self.members.myself)))

@@ -8,7 +8,7 @@ are piggybacked on the detector's messages. Lifeguard (Dadgar, Phillips, Currey,
 makes it robust against members that are slow, not dead.
 
 :meth:`Swim.step` takes all events that have happened, as a batch, before it fires the timers that
-are due. So a process that was stopped handles the answers that waited for it before it accuses
+are due. So after a pause of the process, queued acks are handled before a timeout can accuse
 a member. Time is the argument ``now``, in seconds, and random choices come from the argument
 ``random``: the same calls return the same effects.
 """

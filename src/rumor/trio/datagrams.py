@@ -1,4 +1,4 @@
-"""The datagrams of an agent: encoded and sealed on the way out, opened and decoded on the way in.
+"""The datagrams of an agent: framed and sealed on the way out, opened and decoded on the way in.
 
 Datagrams that cannot be opened or decoded are dropped and counted.
 """
@@ -53,7 +53,7 @@ class DatagramTransport:
     def receive(self, count_max: int, *, drain: bool = True) -> list[Received]:
         """Return the datagrams that have arrived, at most `count_max`.
 
-        Unless `drain` is true, a datagram without gossip items that comes first is returned alone:
+        Unless `drain` is true, stop after the first datagram if it has no gossip items:
         at rest no second one waits, and looking for it costs a system call.
         """
         received: list[Received] = []

@@ -2,7 +2,7 @@
 
 It passes events to the core and carries out its effects; the rules are in :mod:`rumor.core`.
 It has one rule of its own: it takes all datagrams that have arrived before a timer fires. So
-a process that was stopped handles the answers that waited for it first.
+after a pause of the process, queued acks are handled before timeouts.
 """
 
 from __future__ import annotations

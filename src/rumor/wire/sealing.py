@@ -18,7 +18,7 @@ of its sender, and as a *proof* the run of its reader:
 
 A challenge is itself sealed and has the sender's run as its proof, so it can neither be forged nor
 replayed. The sender then sends the datagram again, with the right proof. So the first datagram
-between two processes takes two round trips, and all others take none.
+between two processes costs one extra round trip, and later ones cost nothing extra.
 
 A recorded datagram is accepted at most once, only by the process to which it was sent, and never if
 it arrived before. An attacker can still delay, drop and reorder datagrams, as any network does.

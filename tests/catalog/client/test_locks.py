@@ -13,7 +13,7 @@ from attrs import evolve
 from catalog.client.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
 from catalog.requests import AgentInfo, Info, Read, RenewSession, Reply, Write
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     Batch,
     DeleteKey,

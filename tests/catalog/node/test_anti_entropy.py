@@ -27,7 +27,7 @@ from catalog.requests import (
     Reply,
     Write,
 )
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import DeregisterNode, DeregisterService, RegisterService
 from catalog.values.limits import META_VALUE_CHARS_MAX
 from catalog.values.model import HttpCheck, Node, Service, Status, TcpCheck, TtlCheck
@@ -394,7 +394,7 @@ async def test_the_index_is_one_at_which_the_catalog_has_it(catalog, nursery, au
     with pytest.raises(Indeterminate):
         await anti_entropy.register(Register(Service("web", "second")))
 
-    assert catalog.registry.applied == await anti_entropy.settle()
+    assert catalog.registry.applied == await anti_entropy.flush()
 
 
 def agent_on(catalog, directory) -> AntiEntropy:
@@ -508,7 +508,7 @@ async def test_a_report_costs_the_same_beside_a_thousand_services(catalog, nurse
             anti_entropy.local.register(
                 Service("web", f"w{number}", checks=[TtlCheck(60)]), now=0.0
             )
-        await anti_entropy.settle()
+        await anti_entropy.flush()
         count = 0
 
         def counting(_frame, event, _argument) -> None:
@@ -519,7 +519,7 @@ async def test_a_report_costs_the_same_beside_a_thousand_services(catalog, nurse
         for status in (Status.PASSING, Status.WARNING, Status.WARNING):
             await anti_entropy.heartbeat(Heartbeat("w5", status))
             assert anti_entropy.local.deadline
-            await anti_entropy.settle()
+            await anti_entropy.flush()
         sys.setprofile(None)
         calls.append(count)
 

@@ -9,7 +9,7 @@ import pytest
 from catalog.node.difference import difference as compare
 from catalog.node.difference import stored_after
 from catalog.node.local import LocalState
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeregisterCheck,
     DeregisterService,

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from catalog.errors import NotRegistered
 from catalog.node.local import LocalState
 from catalog.server.reconcile import ALIVE
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     Applied,
     Batch,

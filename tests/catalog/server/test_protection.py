@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from catalog.requests import MemberHealth
 from catalog.server.protection import KEPT, Guard
 from catalog.server.reconcile import ALIVE, FAILED, MemberView, reconcile
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import RegisterService, batches
 from catalog.values.model import Service
 

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from catalog.access.rules import RulesError
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.state.restore import RestorableRegistry
 from catalog.values.access import (
     ANONYMOUS,

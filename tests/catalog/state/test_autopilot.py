@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.autopilot import Rules
 from catalog.values.commands import SetRules
 from catalog.values.results import Applied, Refusal

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from catalog.requests import AskedQuery
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     Acquire,
     CreateSession,

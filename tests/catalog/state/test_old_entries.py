@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from catalog.errors import ProtocolError
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.state.tables import Tables
 from catalog.values import checks, commands, keys, model, prepared_queries, transactions
 from catalog.values.commands import Batch, Command, Operation, PutKey, SetCheck, Transaction

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from catalog.requests import ExecuteQuery, ExplainQuery, Lookup, Queries, RunQuery
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeleteQuery,
     Operation,

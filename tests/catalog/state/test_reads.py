@@ -19,7 +19,7 @@ from catalog.requests import (
     Services,
     Sessions,
 )
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     CreateSession,
     PutKey,

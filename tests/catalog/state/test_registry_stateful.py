@@ -24,7 +24,7 @@ from catalog.requests import (
     Services,
     Sessions,
 )
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     Acquire,
     Batch,

@@ -6,7 +6,8 @@ from random import Random
 
 import pytest
 
-from catalog.state import Registry, timeline
+from catalog.state import timeline
+from catalog.state.registry import Registry
 from catalog.values import commands as c
 from catalog.values.history import HistoryKind, PastInstance, Problem, RecordAgent, RecordLeader
 from catalog.values.model import HttpCheck, Node, Service, Session, Status, TtlCheck

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.autopilot import Rules
 from catalog.values.commands import (
     Acquire,

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from catalog.state import Topic
+from catalog.state.reads import Topic
 from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import DeleteKey, PutKey, RegisterNode, RegisterService, SetNodeHealth
 from catalog.values.model import Node, Service, Status

@@ -30,7 +30,7 @@ from math import inf
 
 from attrs import define, field, frozen
 
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.model import Instance, KeyValue, Service, Session, View
 from catalog.values.results import Applied
 from quorum.core.messages import Entries

@@ -29,7 +29,7 @@ from catalog.rpc.serving import Answer
 from catalog.server.bootstrap import Founder, Founding
 from catalog.server.data_directory import DataDirectory
 from catalog.server.replica import Replica
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.state.restore import RestorableRegistry
 from catalog.state.tables import Tables
 from catalog.values.results import Applied

@@ -8,7 +8,7 @@ import pytest
 
 from catalog.errors import ProtocolError
 from catalog.requests import Services
-from catalog.state import Registry
+from catalog.state.registry import Registry
 from catalog.values.commands import (
     Applied,
     Batch,
