@@ -258,7 +258,7 @@ def test_what_members_read_is_what_was_sent(monkeypatch: pytest.MonkeyPatch) -> 
 
     def checked(codec: Codec, order: Send) -> Any:
         found = read(codec, order)
-        assert read_by(order.reader, "simulated", codec.pack(order)) == found
+        assert read_by(order.recipient, "simulated", codec.pack(order)) == found
         kinds.update((type(found[0]), *map(type, found[1])))
         return found
 

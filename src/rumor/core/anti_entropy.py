@@ -166,7 +166,7 @@ def continue_exchange(state: State, request: PendingRequest, reply: Reply) -> bo
         )
         if push != Push((), clock=reply.clock):
             timer, join = request.timer, request.join
-            send_request(state, request.to, request.reader, push, timer=timer, join=join)
+            send_request(state, request.to, request.recipient, push, timer=timer, join=join)
             return True
     elif isinstance(reply, Push):
         _store(state, reply)
@@ -185,7 +185,7 @@ def first_request(state: State) -> Compare | Push:
 def send_request(
     state: State,
     to: Address,
-    reader: Name | None,
+    recipient: Name | None,
     request: Request,
     *,
     timer: Due | None = None,
@@ -194,16 +194,16 @@ def send_request(
     """Send a request to a member, or to any member at that address; return its ticket."""
     ticket = state.next_sequence()
     is_comparison = isinstance(request, Compare)
-    state.pending_requests[ticket] = PendingRequest(to, reader, is_comparison, timer, join)
+    state.pending_requests[ticket] = PendingRequest(to, recipient, is_comparison, timer, join)
     state.counts.exchanges += 1
-    if reader is None and isinstance(request, Compare | Push):
+    if recipient is None and isinstance(request, Compare | Push):
         mine = state.members.myself
         # A user who asks for a join knows what belongs together, and a new member merges nothing.
         is_asked = join is not None or not state.has_joined
         is_safe = state.has_cluster_name or is_asked or len(state.members) == 1
         seeds = None if is_safe else tuple(state.seeds)
         request = Join(mine.name, mine.run_id, request, seeds)
-    state.effects.append(SendRequest(ticket, to, reader, request))
+    state.effects.append(SendRequest(ticket, to, recipient, request))
     return ticket
 
 

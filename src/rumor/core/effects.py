@@ -27,10 +27,10 @@ M_co = TypeVar("M_co", covariant=True)
 
 @frozen
 class Send:
-    """Send one datagram to the member `reader` at the address `to`."""
+    """Send one datagram to the member `recipient` at the address `to`."""
 
     to: Address
-    reader: Name
+    recipient: Name
     message: Message
     data: bytes
     """The encoded message."""
@@ -44,7 +44,7 @@ class SendRequest:
 
     ticket: int
     to: Address
-    reader: Name | None
+    recipient: Name | None
     """The member that must answer; ``None`` only for a ``Join``."""
     request: Request
 

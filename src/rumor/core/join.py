@@ -146,9 +146,9 @@ def on_reply(state: State, ticket: int, reply: Reply) -> None:
     if isinstance(reply, Refused):
         _end_request(state, request, has_answered=False)
     elif not continue_exchange(state, request, reply):
-        state.has_joined |= request.reader is None
+        state.has_joined |= request.recipient is None
         if request.timer is Due.RECONNECT and state.reconnected is None and not state.has_left:
-            state.reconnected = request.to, request.reader
+            state.reconnected = request.to, request.recipient
             pause = FOLLOW_UP_INTERVALS * state.config.gossip_interval
             state.schedule.set((Due.FOLLOW_UP, 0), state.now + pause)
         _end_request(state, request, has_answered=True)
@@ -231,7 +231,7 @@ def _contact_unknown(state: State, contacts: list[Contact]) -> None:
 def _reconnects(state: State, *, to_seeds: bool) -> int:
     """Return how many attempts to reconnect are under way, to seeds or to failed members."""
     return sum(
-        request.timer is Due.RECONNECT and (request.reader is None) is to_seeds
+        request.timer is Due.RECONNECT and (request.recipient is None) is to_seeds
         for request in state.pending_requests.values()
     )
 
@@ -240,16 +240,16 @@ def _try_more(state: State, tag: int, join: PendingJoin, name: int) -> None:
     """Try the next addresses of a seed, unless one has answered."""
     seed = join.seeds[name]
     while seed.untried and seed.trying < seed.limit and not seed.has_answered:
-        to, reader = seed.untried.pop()
+        to, recipient = seed.untried.pop()
         seed.trying += 1
-        send_request(state, to, reader, first_request(state), join=(tag, name))
+        send_request(state, to, recipient, first_request(state), join=(tag, name))
 
 
 def _contact(state: State, contact: Contact) -> None:
     """Try to reconnect to an address, unless an attempt is under way there."""
-    to, reader = contact
+    to, recipient = contact
     if not any(request.to == to for request in state.pending_requests.values()):
-        send_request(state, to, reader, first_request(state), timer=Due.RECONNECT)
+        send_request(state, to, recipient, first_request(state), timer=Due.RECONNECT)
 
 
 def _may_merge(state: State, source: Name, seeds: tuple[int, ...]) -> bool:

@@ -107,7 +107,7 @@ class PendingRequest:
     """A request whose reply has not arrived."""
 
     to: Address
-    reader: Name | None
+    recipient: Name | None
     is_comparison: bool
     timer: Due | None = None
     """The timer that started it; it starts no other request until this one has ended."""

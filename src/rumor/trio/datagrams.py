@@ -45,7 +45,7 @@ class DatagramTransport:
 
     def send(self, effect: Send) -> None:
         """Send a datagram. If the system does not take it, it is lost, as on any link."""
-        data = self.wire.pack(effect.reader, effect.data, effect.gossip)
+        data = self.wire.pack(effect.recipient, effect.data, effect.gossip)
         if self.sealer is not None:
             data = self.sealer.seal(data, effect.to)
         self._send(data, effect.to)

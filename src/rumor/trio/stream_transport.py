@@ -88,7 +88,7 @@ class StreamTransport:
                             stream,
                             self._wire,
                             effect.request,
-                            reader=effect.reader,
+                            recipient=effect.recipient,
                             bytes_max=self._config.stream_bytes_max,
                             sealer=self._sealer,
                         )

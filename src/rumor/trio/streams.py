@@ -37,12 +37,12 @@ async def ask(
     wire: Wire,
     request: Request,
     *,
-    reader: Name | None,
+    recipient: Name | None,
     bytes_max: int,
     sealer: Sealer | None = None,
 ) -> Reply:
     """Send a request on a new stream, and return the reply."""
-    frame = wire.pack_frame(request, reader)
+    frame = wire.pack_frame(request, recipient)
     if sealer is None:
         await stream.send_all(MAGIC + frame)
         return wire.unpack_reply(await _receive_reply(stream, bytes_max))

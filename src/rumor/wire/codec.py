@@ -93,15 +93,15 @@ class Wire:
             raise ConfigError(f"cluster={cluster!r} must take at most {CLUSTER_BYTES_MAX} bytes")
         self._compress = compress
         self._stream_bytes_max = stream_bytes_max
-        self._label = lru_cache(LABELS_MAX)(lambda reader: label(cluster, reader))
+        self._label = lru_cache(LABELS_MAX)(lambda recipient: label(cluster, recipient))
         self._mine = self._label(name)
         self._head = _VERSION + self._mine
         self._anybody = self._label("")
 
-    def pack(self, reader: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
+    def pack(self, recipient: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
         """Write a datagram to a member; message and gossip items come from :func:`encode`."""
         count = _array_head(len(gossip)) if gossip else b"\x80"
-        data = b"".join((_VERSION, self._label(reader), b"\x82", message, count, *gossip))
+        data = b"".join((_VERSION, self._label(recipient), b"\x82", message, count, *gossip))
         return self._compressed(data) if self._compress else data
 
     def unpack(self, data: bytes) -> tuple[Message, tuple[GossipItem, ...]]:
@@ -111,9 +111,9 @@ class Wire:
         message, items = as_list(self._open(data, (self._mine,), DATAGRAM_BYTES_MAX), 2)
         return build(MESSAGES, message), () if items == [] else _gossip_items(items)
 
-    def pack_frame(self, item: Request | Reply, reader: Name | None = None) -> bytes:
+    def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
         """Write a frame, with its length, to one member or to any."""
-        head = _VERSION + self._label(reader or "")
+        head = _VERSION + self._label(recipient or "")
         body = self._compressed(head + cbor2.dumps(encoded_fields(item)))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
@@ -145,9 +145,9 @@ class Wire:
         return loads(item if data[0] == VERSION else decompress(item, bytes_max))
 
 
-def label(cluster: str, reader: Name) -> bytes:
+def label(cluster: str, recipient: Name) -> bytes:
     """Return the label of datagrams and frames to a member of a cluster; "" is any member."""
-    text = f"{cluster}\0{reader}".encode()
+    text = f"{cluster}\0{recipient}".encode()
     return blake2b(text, digest_size=LABEL_BYTES).digest()
 
 

@@ -7,14 +7,14 @@ they are interpreted. A sealed datagram::
 
 A key does not prevent that recorded datagrams are sent again. Synchronized clocks would, but they
 are not needed: each process draws a random *run* number when it starts. A datagram contains the run
-of its sender, and as a *proof* the run of its reader:
+of its sender, and as a *proof* the run of its recipient:
 
-- If the proof is the reader's run and the counter is new for this sender, the datagram is accepted.
+- A datagram is accepted if its proof is the recipient's run and its counter is new for this sender.
 - If the counter was received before, or is more than :data:`WINDOW` behind, the datagram is a
   replay and is refused.
-- If the proof is another run or none, the sender does not know the reader yet, or knew it before a
-  restart. The datagram is not accepted, and the reader answers with a *challenge*, which contains
-  its run and repeats the counter.
+- If the proof is another run or none, the sender does not know the recipient yet, or knew it
+  before a restart. The datagram is not accepted, and the recipient answers with a
+  *challenge*, which contains its run and repeats the counter.
 
 A challenge is itself sealed and has the sender's run as its proof, so it can neither be forged nor
 replayed. The sender then sends the datagram again, with the right proof. So the first datagram
@@ -43,7 +43,7 @@ VERSION: Final = 2
 RUN_BYTES: Final = 8
 COUNTER_BYTES: Final = 8
 NOBODY: Final = bytes(RUN_BYTES)
-"""The proof if the sender does not know its reader yet."""
+"""The proof if the sender does not know its recipient yet."""
 
 DATA: Final = b"\0"
 CHALLENGE: Final = b"\1"
@@ -107,7 +107,7 @@ class Sealer:
         self._nonce = nonce
         self._run = nonce()[:RUN_BYTES]
         self._counter = 0
-        self._runs: dict[Address, bytes] = {}  # the run of the reader at each address
+        self._runs: dict[Address, bytes] = {}  # the run of the recipient at each address
         self._windows: dict[bytes, Window] = {}  # by the run that sends
         self._sent: dict[int, tuple[Address, bytes]] = {}  # by counter, the latest last
 

@@ -46,7 +46,7 @@ def test_a_new_member_asks_all_seeds_for_the_whole_list() -> None:
 
     assert [address_of("a"), address_of("b")] == [request.to for request in requests]
     for request in requests:
-        assert None is request.reader
+        assert None is request.recipient
         assert Join("me", 0, Push((record("me"),), None)) == request.request
 
 
@@ -177,7 +177,7 @@ def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> No
         start = bench.now
         for second in range(10, 2010, 10):
             for request in only(SendRequest, bench.run(start + second, dead=("x",))):
-                assert (address_of("x"), "x") == (request.to, request.reader)
+                assert (address_of("x"), "x") == (request.to, request.recipient)
                 tries[others] += 1
                 bench.step(RequestFailed(request.ticket))
 

@@ -34,7 +34,7 @@ def test_a_version_whose_change_does_not_arrive_is_requested() -> None:
     bench.hear(SET, RecordVersion("a", 0, 2), message=Ping(1, "b", "me"))
     (request,) = only(SendRequest, bench.run(3, dead=()))
 
-    assert "b" == request.reader
+    assert "b" == request.recipient
     assert Push((), records_wanted=(RecordVersion("a", 0, 1),)) == request.request
 
 

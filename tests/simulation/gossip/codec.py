@@ -28,7 +28,7 @@ class Codec:
 
     def pack(self, order: Send) -> bytes:
         """Return the bytes of a datagram."""
-        return self.wire.pack(order.reader, order.data, order.gossip)
+        return self.wire.pack(order.recipient, order.data, order.gossip)
 
     def read(self, order: Send) -> tuple[Message, tuple[GossipItem, ...]]:
         """Return what the reader of a datagram decodes."""

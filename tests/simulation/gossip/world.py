@@ -403,7 +403,7 @@ class World:
     def _send(self, host: Host, order: Send, data: bytes) -> None:
         self.trace.sent(self.now, host.name, data)
         self.counts["datagrams"] += 1
-        self.recent.append((host.name, order.reader, data))
+        self.recent.append((host.name, order.recipient, data))
         self._load += 1
         if self._load > self._load_max:
             raise Violation("Storm", f"{self._load} datagrams in less than a period")
@@ -419,7 +419,7 @@ class World:
                 self.after(delay, self._deliver, target, order, received)
 
     def _deliver(self, host: Host, order: Send, received: Received) -> None:
-        if host.core is None or (host.address, host.name) != (order.to, order.reader):
+        if host.core is None or (host.address, host.name) != (order.to, order.recipient):
             return
         if host.lateness[1]:
             self.after(host.lag(self.random), self._hand, host, received)
