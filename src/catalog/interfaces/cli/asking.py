@@ -105,7 +105,7 @@ def _failures(options: argparse.Namespace, connected: list[bool]) -> Iterator[No
 
 
 def _not_connected(error: catalog.NoServers, agent: str) -> str:
-    """Tell an agent that does not run from one that refuses the connection."""
+    """Distinguish an agent that is not running from one that refuses the connection."""
     cause = error.__cause__
     if cause is None or isinstance(cause, OSError | trio.TooSlowError):
         return f"no agent answers at {agent}; start it, or choose another with --config or --agent"

@@ -71,7 +71,7 @@ class Settings:
 
     config: AgentConfig
     services: tuple[Service, ...] = ()
-    """To register when the agent starts."""
+    """The services to register when the agent starts."""
     service_tokens: Mapping[str, str] = field(factory=dict, kw_only=True, repr=False, hash=False)
     """The `token` of each `[[service]]` that has one, by service ID."""
     log_level: str = field(default="info")

@@ -1,4 +1,4 @@
-"""`catalog agent --http --dns`: Consul's interfaces beside an agent, where they are installed."""
+"""`catalog agent --http --dns`: starts the agent's HTTP and DNS interfaces."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ log = logging.getLogger("catalog")
 
 @frozen
 class Interfaces:
-    """Where to listen for which of them; `None`: not at all."""
+    """The addresses and settings of the interfaces; an address of `None` disables one."""
 
     http: str | None = None
     dns: str | None = None
@@ -36,10 +36,10 @@ class Interfaces:
     ui: bool = False
 
     def check(self) -> None:
-        """Import what is wanted, which takes a moment, before anything runs.
+        """Import the enabled interfaces before the agent starts, because importing blocks.
 
         Raises:
-            Failure: it is not installed.
+            Failure: a required extra is not installed.
 
         """
         try:
@@ -66,7 +66,7 @@ class Interfaces:
     async def start(
         self, agent: catalog.Agent, config: catalog.AgentConfig, nursery: trio.Nursery
     ) -> None:
-        """Start what is wanted; return once it listens.
+        """Start the enabled interfaces; return when they listen.
 
         Raises:
             Failure: an address is in use, or is not one of this machine.

@@ -70,7 +70,7 @@ async def get(client: catalog.Catalog, options: argparse.Namespace) -> None:
         print_table(DETAILS, [_details(found)])
     elif options.base64:
         say(_text(found.value, as_base64=True))
-    else:  # its bytes as they are, and a line end where a person reads
+    else:  # the raw bytes, followed by a newline on a terminal
         sys.stdout.buffer.write(found.value + (b"\n" if sys.stdout.isatty() else b""))
         sys.stdout.buffer.flush()
 
@@ -132,7 +132,7 @@ async def put(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def delete(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Delete a key, or many."""
+    """Delete a key, or all keys under a prefix."""
     index = await client.delete(options.key, cas=options.cas, recurse=options.recurse)
     if options.json:
         print_json({"key": options.key, "index": index})
@@ -152,7 +152,7 @@ async def list_keys(client: catalog.Catalog, options: argparse.Namespace) -> Non
 
 
 async def export(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Print keys in the form that Consul's command prints and reads, too."""
+    """Print keys in the format of `consul kv export`."""
     items = await client.items(options.prefix, consistency=consistency(options))
     print_json(
         [

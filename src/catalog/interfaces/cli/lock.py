@@ -1,7 +1,7 @@
 """`catalog lock KEY PROGRAM`: a program that runs only while this command holds a lock.
 
 The program is the leader of a process group of its own, so that it can be ended with all that it
-has started. It is ended when the lock is lost, and when this command is told to end; the lock is
+has started. It is ended when the lock is lost, and when this command receives a signal; the lock is
 released only after it has ended.
 """
 
@@ -127,7 +127,7 @@ async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdi
 
 
 async def _end(process: trio.Process) -> None:
-    """End a program with all of its group: first by SIGTERM, then by SIGKILL."""
+    """Stop a program's process group with SIGTERM, then with SIGKILL."""
     with trio.CancelScope(shield=True), suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGTERM)
         with trio.move_on_after(END_SECONDS):

@@ -26,7 +26,7 @@ STYLES: Mapping[str, str] = {
     "critical": "red",
     "left": "dim",
 }
-"""Words that have a colour where they fill a cell."""
+"""The colours of status words in table cells."""
 
 
 def say(line: str = "") -> None:
@@ -42,7 +42,7 @@ def print_json(value: Any, *, compact: bool = False) -> None:
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
-    """Return a header and rows as aligned lines; numbers stand to the right."""
+    """Return a header and rows as aligned lines; numbers are right-aligned."""
     cells = [[str(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(header, *cells, strict=True)]
     right = [bool(cells) and all(row[at].isdecimal() for row in cells) for at in range(len(header))]
@@ -80,5 +80,5 @@ def say_coloured(lines: Iterable[str]) -> None:
 
 
 def yes_or_no(value: object) -> str:
-    """Return a truth value as a table's cell."""
+    """Format a boolean for a table."""
     return "yes" if value else "no"

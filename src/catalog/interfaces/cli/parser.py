@@ -47,11 +47,11 @@ class Parser(argparse.ArgumentParser):
 
 
 class Formatter(argparse.RawDescriptionHelpFormatter):
-    """Help that keeps the examples' lines."""
+    """A help formatter that keeps the line breaks in examples."""
 
 
 def add_command(commands: Any, name: str, help: str, *, epilog: str | None = None) -> Parser:
-    """Add a command, or a verb of one."""
+    """Add a command or a subcommand."""
     parser: Parser = commands.add_parser(
         name,
         help=help,
@@ -64,7 +64,7 @@ def add_command(commands: Any, name: str, help: str, *, epilog: str | None = Non
 
 
 def add_verbs(parser: argparse.ArgumentParser, *, required: bool = True) -> Any:
-    """Return where a command's verbs are added."""
+    """Return the group to which a command's subcommands are added."""
     return parser.add_subparsers(dest="verb", metavar="VERB", required=required, title="verbs")
 
 
@@ -129,7 +129,7 @@ def add_asking(
 
 
 def add_stale(parser: argparse.ArgumentParser) -> None:
-    """Add the flag of those reads that any server may answer."""
+    """Add `--stale`, which lets any server answer a read."""
     parser.add_argument(
         "--stale",
         action="store_true",
@@ -158,17 +158,17 @@ def _number(text: str, least: int, what: str) -> int:
 
 
 def count(text: str) -> int:
-    """Return a number above 0."""
+    """Parse a positive number."""
     return _number(text, 1, "a number of 1 or more")
 
 
 def index(text: str) -> int:
-    """Return an index."""
+    """Parse an index."""
     return _number(text, 0, "a number of 0 or more")
 
 
 def seconds(text: str) -> float:
-    """Return a duration."""
+    """Parse a duration."""
     try:
         value = float(text)
     except ValueError:

@@ -71,7 +71,7 @@ def change(value: Change) -> dict[str, Any]:
 
 
 def node(value: NodeView) -> dict[str, Any]:
-    """Return a node with all that runs on it."""
+    """Return a node with its services and checks."""
     return {
         "name": value.node.name,
         "address": value.node.address,
@@ -100,7 +100,7 @@ def key_value(value: KeyValue) -> dict[str, Any]:
 
 
 def key_change(value: KeyChange) -> dict[str, Any]:
-    """Return a change of a key; one that is gone has no entry."""
+    """Return a change of a key; a deleted key has no entry."""
     entry = None if value.entry is None else key_value(value.entry)
     kind = "removed" if entry is None else "changed"
     return {"kind": kind, "index": value.index, "key": value.key, "entry": entry}
@@ -121,7 +121,7 @@ def session(value: Session) -> dict[str, Any]:
 
 
 def node_check(value: NodeCheck) -> dict[str, Any]:
-    """Return a check with where it belongs."""
+    """Return a check with its node and service."""
     service = None if value.service is None else value.service.id
     return {"node": value.node.name, "service": service, **_check(value.state)}
 

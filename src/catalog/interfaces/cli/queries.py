@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> None:
 
 
 def consistency(options: argparse.Namespace) -> Consistency:
-    """Return how current the answer must be."""
+    """Return the consistency mode that the flags select."""
     return Consistency.STALE if options.stale else Consistency.DEFAULT
 
 
@@ -145,7 +145,7 @@ def reason(one: Instance) -> str:
 
 
 def output_line(state: CheckState) -> str:
-    """Return the beginning of a check's output as one line; of a maintenance its reason."""
+    """Return the start of a check's output, or the reason for maintenance, as one line."""
     return " ".join((state.output or state.notes).split())[:OUTPUT_CHARS]
 
 

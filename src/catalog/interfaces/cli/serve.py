@@ -97,7 +97,7 @@ class Run:
 
     settings: Settings
     path: Path | None
-    """Where the settings are from, if from a file."""
+    """The path of the configuration file, if there is one."""
     interfaces: Interfaces
     _configured: Configured | None = None
     """`None` until the agent has started."""
@@ -105,7 +105,7 @@ class Run:
 
     @property
     def opened(self) -> bool:
-        """Whether the agent was open, if only for a moment."""
+        """True once the agent has started, even if it has stopped since."""
         return self._configured is not None
 
     async def serve(self) -> None:
@@ -239,14 +239,14 @@ def _from_flags(options: argparse.Namespace) -> catalog.AgentConfig:
 
 
 def as_flags(text: str) -> str:
-    """Return a sentence about settings in the words of the command line."""
+    """Replace the names of settings in a message by their flags."""
     for setting in ("bootstrap_expect", "data_dir", "bind_wan", "advertise_wan", "retry_join_wan"):
         text = text.replace(setting, "--" + setting.replace("_", "-"))
     return text
 
 
 def _check_flags(options: argparse.Namespace) -> None:
-    """Refuse flags that do not go together, in the words of the command line."""
+    """Reject conflicting flags."""
     servers = {"--bootstrap-expect": options.bootstrap_expect, "--data-dir": options.data_dir}
     others = {"--server": options.server, "--join": options.join, "--advertise": options.advertise}
     if options.dev:

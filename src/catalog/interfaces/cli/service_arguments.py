@@ -30,7 +30,7 @@ WATCHED = {
     "prefix": "the keys that begin with NAME",
     "event": "events, of this name or all",
 }
-"""What can be watched."""
+"""The choices of `catalog watch --type`."""
 
 
 def add_commands(commands: Any) -> None:

@@ -26,12 +26,12 @@ from catalog.values.model import View
 __all__ = ["run"]
 
 UNNAMED = ("services", "nodes", "checks")
-"""What is watched as a whole."""
+"""The watch types that take no name."""
 
 
 @frozen
 class News:
-    """Something to show: as one JSON object, and as lines for people."""
+    """One item of output, as a JSON object and as lines of text."""
 
     value: dict[str, Any]
     lines: tuple[str, ...]
@@ -42,7 +42,7 @@ class News:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Watch until interrupted, or for so many changes."""
+    """Watch until interrupted, or until the requested number of changes."""
     if options.type in UNNAMED and options.name:
         raise Failure(f"watch: --type {options.type} takes no name", USAGE)
     if options.type in ("service", "key") and not options.name:
@@ -72,7 +72,7 @@ async def watch(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[News, None]:
-    """Yield the instances, then each that comes, changes or goes."""
+    """Yield the instances, then each one that is added, changed or removed."""
     async with client.subscribe(name) as subscription:
         async for news in subscription:
             if isinstance(news, View):
@@ -92,7 +92,7 @@ async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Ne
 async def watch_keys(
     client: catalog.Catalog, prefix: str, *, alone: bool
 ) -> AsyncGenerator[News, None]:
-    """Yield the keys, then each that changes; `alone`: only the one of this very name."""
+    """Yield the keys, then each change; `alone` selects one key instead of a prefix."""
     async with client.subscribe_keys(prefix) as subscription:
         async for news in subscription:
             if isinstance(news, KeyChange):
