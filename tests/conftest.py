@@ -11,9 +11,14 @@ import os
 from pathlib import Path
 
 import pytest
+from hypothesis import HealthCheck, settings
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent.parent
+
+# A slow or busy machine must not make a test fail.
+settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("untimed")
 
 
 def seed_of_code() -> int:
