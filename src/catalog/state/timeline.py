@@ -191,6 +191,8 @@ class Timeline:
 
     def _record_agent(self, new: RecordAgent) -> None:
         node, old = new.node, self.agents.get(new.node)
+        if old and old.started_ms == new.started_ms and "crash" in (p.kind for p in old.problems):
+            return  # A routine report arrived late. Only a restart resolves a crash.
         self.agents[node] = new
         if old is not None and old.started_ms != new.started_ms:
             self._add(HistoryKind.NODE, f"{node} restarted", "", node, node=node)

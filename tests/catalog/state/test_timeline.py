@@ -8,6 +8,7 @@ import pytest
 
 from catalog.state import timeline
 from catalog.state.registry import Registry
+from catalog.state.timeline import Timeline
 from catalog.values import commands as c
 from catalog.values.history import HistoryKind, PastInstance, Problem, RecordAgent, RecordLeader
 from catalog.values.model import HttpCheck, Node, Service, Session, Status, TtlCheck
@@ -120,3 +121,13 @@ def test_rewinding_gives_the_instances_of_each_earlier_time(registry, write, mon
     assert NOON < history.complete_ms < NOON + 140
     for time_ms in range(history.complete_ms, NOON + 150):
         assert past[time_ms] == set(history.rewind(restarted.node("n1").instances, time_ms))
+
+
+def test_only_a_restart_resolves_a_crash():
+    """A routine report may arrive after the report of the crash."""
+    timeline, crash = Timeline(), Problem("crash", Status.CRITICAL, "s3 had to stop")
+    timeline.record(RecordAgent("s3", 1, (crash,)))
+    timeline.record(RecordAgent("s3", 1, ()))
+    assert (crash,) == timeline.agents["s3"].problems
+    timeline.record(RecordAgent("s3", 2, ()))
+    assert "resolved: s3 had to stop" == next(timeline.latest()).text
