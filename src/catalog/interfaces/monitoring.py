@@ -53,6 +53,7 @@ def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[di
             {
                 "name": node.name,
                 "role": role,
+                "voter": one.voter if one else not health and role != "left",
                 "term": report.term if role == "leader" else one and one.term,
                 "lag": last - one.last_index if one and one.last_index else None,
                 "contact": one and one.contact,

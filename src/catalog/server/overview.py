@@ -64,17 +64,20 @@ class OverviewServer:
             problems.append(
                 Problem("leader", Status.CRITICAL, "there is no leader", self._outage())
             )
+        flapping = list(self._flapping(now, may_read))
+        unsteady = {one.node: [one] for one in flapping}
         for name in tables.services.node_names():
             if may_read("node", name) and (view := tables.services.bare_node(name)):
                 own = [
                     one for one in self._node_problems(view) if may_read("node", one.peer or name)
                 ]
-                nodes.append(self._node(view, worst(one.status for one in own)))
+                status = worst(one.status for one in own + unsteady.get(name, []))
+                nodes.append(self._node(view, status))
                 problems += own
             else:
                 hidden.add(name)
         services = [one for one in self._services(hidden) if may_read("service", one.name)]
-        problems += self._flapping(now, may_read)
+        problems += flapping
         events = (one for one in tables.timeline.latest() if is_visible(one, may_read))
         report = OverviewReport(
             self._version(),
@@ -171,8 +174,10 @@ class OverviewServer:
             last, count = events[-1], len(events)
             exists = tables.services.instance(node, name) is not None
             if count >= FLAPPING_FAILURES and exists and is_visible(last, may_read):
-                text = f"{name} on {node} is flapping: {count} failures in {FLAPPING_MINUTES} min"
-                yield Problem("flapping", Status.WARNING, text, last.cause, service=last.service)
+                text = f"{name} on {node} is flapping ({count} outages in {FLAPPING_MINUTES} min)"
+                yield Problem(
+                    "flapping", Status.WARNING, text, last.cause, node, service=last.service
+                )
 
 
 def failing_first(report: OverviewReport) -> OverviewReport:

@@ -46,6 +46,7 @@ async def test_the_overview_finds_a_flapping_check(agent, web):
     (problem,) = (await web.get(f"overview?hash={version}")).json()["problems"]
 
     assert ("flapping", "TTL check failed: refused") == (problem["kind"], problem["cause"])
+    assert "warning" == (await web.get("overview")).json()["nodes"][0]["status"]
 
 
 async def test_top_fits_the_terminal_and_prints_no_control_characters(agent, web):

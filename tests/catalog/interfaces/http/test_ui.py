@@ -65,6 +65,10 @@ def test_the_page_follows_an_election_an_outage_and_a_restart(visit, tmp_path):
 
         leader.kill()
         expect(leading.filter(has_not_text=name)).to_be_visible()
+        attention = panel(page, "Needs attention")
+        expect(attention).to_contain_text("If one more fails, the majority is lost")
+        fault = attention.get_by_role("listitem").filter(has_text=f"{name} has failed")
+        expect(fault).to_contain_text("1 of 3 instances failing")
         page.get_by_role("link", name="History").press("Enter")
         expect(panel(page, "Events")).to_contain_text(f"the previous leader was {name}")
 
@@ -85,7 +89,7 @@ def test_a_failing_service_shows_its_cause_as_text(visit, server):
     page = visit(server, "cluster", viewport={"width": 360, "height": 700})
     expect(panel(page, "Nodes")).to_contain_text("s1")
     server.put("agent/service/register", json={"Name": name, "Tags": ["v2"], "Check": check})
-    expect(panel(page, "Latest events")).to_contain_text(f"{name} registered")
+    expect(panel(page, "Latest events")).to_contain_text(f"{name} on s1 registered")
 
     server.put("agent/check/fail/up", params={"note": output})
     expect(panel(page, "Needs attention")).to_contain_text(f"TTL check failed: {output}")
@@ -98,7 +102,7 @@ def test_a_failing_service_shows_its_cause_as_text(visit, server):
         page.get_by_label("Filter").fill(text)
         page.keyboard.press("Enter")
         expect(panel(page, "Instances")).to_contain_text(result)
-    page.get_by_role("link", name="at that time").last.click()
+    page.get_by_title("Instances at that time").last.click()
     expect(panel(page, "Earlier instances").get_by_role("img", name="passing")).to_be_visible()
 
 

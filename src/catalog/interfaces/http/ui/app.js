@@ -1,6 +1,7 @@
 // The frame of the page: navigation, the token, and the notice about outdated data.
 
 import { query, route, token, useLive, useWindow } from "./api.js";
+import { faults } from "./causes.js";
 import { Cluster } from "./cluster.js";
 import { History } from "./history.js";
 import { Keys } from "./keys.js";
@@ -56,7 +57,7 @@ function App() {
   const live = useLive("overview");
   const datacenters = useLive("catalog/datacenters", { dc: "" }, { every: 60 }).data ?? [];
   const [overview, outdated, main] = [live.data, notice(live), useRef()];
-  const problems = overview?.problems.length;
+  const problems = overview && faults(overview).length;
   useEffect(() => {
     document.title = `${problems ? `(${problems}) ` : ""}${title} · catalog`;
   }, [title, problems]);

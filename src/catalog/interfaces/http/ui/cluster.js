@@ -1,35 +1,58 @@
 // The cluster view: problems first, then the map, the servers, the latest events and the nodes.
 
 import { useLive } from "./api.js";
+import { faults, inContext } from "./causes.js";
 import { NodeMap } from "./map.js";
 import { count, Finding, html, link, Loaded, More, Panel, Sign, Table, Time } from "./parts.js";
 
 const PROBLEMS_SHOWN = 6;
 const ELECTION_SHOWN_MS = 30_000;
 
-export function Problems({ problems }) {
+export function Problems({ problems, services, children }) {
   const [all, setAll] = preactHooks.useState(false);
-  if (!problems.length) return null;
-  const shown = all ? problems : problems.slice(0, PROBLEMS_SHOWN);
+  const groups = faults({ problems, services });
+  if (!groups.length) return null;
+  const shown = all ? groups : groups.slice(0, PROBLEMS_SHOWN);
+  const fault = (group) =>
+    html`<li class="notice fault ${group[0].status}">
+      ${group.map((one) => html`<${Finding} ...${one} />`)}
+    </li>`;
   return html`<${Panel} title="Needs attention">
     <ul>
-      ${shown.map((one) => html`<li class="notice ${one.status}"><${Finding} ...${one} /></li>`)}
+      ${shown.map(fault)}
     </ul>
-    ${shown.length < problems.length && html`<${More} onClick=${() => setAll(true)} />`}
+    ${children} ${shown.length < groups.length && html`<${More} onClick=${() => setAll(true)} />`}
   <//>`;
 }
 
-function Figures({ overview: { nodes, services, leader, term } }) {
+/** Warns if so many voters have failed that the others are a bare majority. */
+function Majority({ overview: { servers, leader } }) {
+  const voters = servers.filter((one) => one.voter);
+  const alive = voters.filter((one) => !["failed", "left"].includes(one.role)).length;
+  if (!leader || alive === voters.length || alive !== Math.floor(voters.length / 2) + 1) return null;
+  return html`<p class="notice warning">
+    <b>Only ${alive} of ${voters.length} voting servers are alive.</b> If one more fails, the majority is lost and nothing can be written.
+  </p>`;
+}
+
+function Figures({ overview: { nodes, services, problems, leader, term } }) {
   const sum = (status) => services.reduce((total, one) => total + one[status], 0);
-  const share = (part, all) => `${part.toLocaleString()} of ${all.toLocaleString()}`;
+  const share = (part, all) =>
+    html`<span class=${part < all ? "warning" : ""}
+      >${part.toLocaleString()} of ${all.toLocaleString()}</span
+    >`;
+  const troubled = new Set(problems.map((one) => one.service));
   const figures = {
     [term ? `Leader in term ${term}` : "Leader"]: leader ?? "none",
     "Nodes without problems": share(
       nodes.filter((one) => one.status === "passing").length,
       nodes.length,
     ),
-    "Services fully passing": share(services.filter((one) => !one.cause).length, services.length),
-    "Instances passing": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
+    "Services without problems": share(
+      services.filter((one) => !one.cause && !troubled.has(one.name)).length,
+      services.length,
+    ),
+    "Instances passing now": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
   };
   return html`<dl class="figures">
     ${Object.entries(figures).map(
@@ -42,8 +65,8 @@ function Figures({ overview: { nodes, services, leader, term } }) {
   </dl>`;
 }
 
-function Servers({ overview: { servers, raft_event, time_ms, operator } }) {
-  const change = time_ms - raft_event?.time_ms < ELECTION_SHOWN_MS && raft_event;
+function Servers({ overview: { servers, raft_event, events, time_ms, operator } }) {
+  const change = time_ms - raft_event?.time_ms < ELECTION_SHOWN_MS && inContext(raft_event, events);
   const ago = (seconds) =>
     seconds < 1 ? `${Math.round(seconds * 1000)} ms ago` : `${Math.round(seconds)} s ago`;
   const cells = ({ name, role, term, lag, contact }) => [
@@ -55,7 +78,7 @@ function Servers({ overview: { servers, raft_event, time_ms, operator } }) {
   ];
   return html`<${Panel} title="Servers" aside=${servers.length > 0 && !operator && "The lag needs operator:read"}>
     <div role="status">
-      ${change && html`<p class="notice"><${Time} ms=${change.time_ms} /> ${change.text}</p>`}
+      ${change && html`<p class="faint">Latest change: at <${Time} ms=${change.time_ms} /> ${change.text}${change.cause && `; ${change.cause}`}.</p>`}
     </div>
     <${Table}
       columns=${["Server", "Role", "Term", "Lag", "Last contact"]}
@@ -94,7 +117,7 @@ function OtherDatacenter({ dc }) {
   const aside =
     live.data &&
     html`<a href=${link("cluster", { dc })}
-      >Open (${count(live.data.problems.length, "problem")})</a
+      >Open (${count(faults(live.data).length, "problem")})</a
     >`;
   return html`<${Panel} title="Data centre ${dc}" aside=${aside}>
     <${Loaded} live=${live}>${(overview) => html`<${NodeMap} overview=${overview} dc=${dc} />`}<//>
@@ -106,7 +129,7 @@ export function Cluster({ overview, datacenters, parameters }) {
   const event = ({ key, ...one }) =>
     html`<li title=${one.cause}><${Time} ms=${one.time_ms} /><${Finding} ...${one} /></li>`;
   return html` ${!overview.nodes.length && html`<p class="notice warning">No node is visible. If access control is enabled, enter a token that may read nodes and services.</p>`}
-    <${Problems} problems=${overview.problems} />
+    <${Problems} ...${overview}><${Majority} overview=${overview} /><//>
     <${Figures} overview=${overview} />
     <div class="columns">
       <div>
@@ -118,7 +141,7 @@ export function Cluster({ overview, datacenters, parameters }) {
         <${Servers} overview=${overview} />
         <${Panel} title="Latest events" aside=${html`<a href=${link("history")}>All events</a>`}>
           <ol class="events">
-            ${overview.events.map(event)}
+            ${overview.events.map((one) => event(inContext(one, overview.events)))}
           </ol>
         <//>
       </div>

@@ -1,6 +1,7 @@
 // The history view: events with time, cause and origin, and the instances at an earlier time.
 
 import { useLive } from "./api.js";
+import { inContext } from "./causes.js";
 import {
   count,
   endpoint,
@@ -29,15 +30,14 @@ const ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 export function Events({ events, service }) {
   const cells = ({ key, ...one }) => [
-    html`<${Time} ms=${one.time_ms} />`,
-    html`<${Finding} ...${one} />`,
-    one.origin,
-    html`<a class="unbroken" href=${link("history", { service, at: one.time_ms })}
-      >at that time</a
-    >`,
+    html`<a href=${link("history", { service, at: one.time_ms })} title="Instances at that time"
+      ><${Time} ms=${one.time_ms}
+    /></a>`,
+    html`<${Finding} ...${inContext(one, events)} />`,
+    html`<span class="unbroken">${one.origin}</span>`,
   ];
   return html`<${Table}
-    columns=${["Time", "Event and cause", "Origin", "Instances"]}
+    columns=${["Time", "Event and cause", "Origin"]}
     rows=${events}
     cells=${cells}
     first=${Infinity}
@@ -106,7 +106,7 @@ export function History({ parameters }) {
       <${TimeChooser} parameters=${parameters} />
     </div>
     ${!isNaN(time) && html`<${PastInstances} time=${time} parameters=${parameters} />`}
-    <${Panel} title="Events" aside="Newest first; time zone ${ZONE}">
+    <${Panel} title="Events" aside="Newest first; time zone ${ZONE}. Select a time to see its instances.">
       <${Loaded} live=${live}>
         ${(events) =>
           html`<${Events} events=${events} service=${service} />

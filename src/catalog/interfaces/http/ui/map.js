@@ -6,6 +6,7 @@ import { html, link } from "./parts.js";
 const [HEIGHT, MARGIN] = [440, 60];
 const LABELS_MAX = 24; // in larger clusters only servers and nodes with problems have labels
 const SEPARATED_MAX = 200; // separating nodes takes quadratic time
+const BENDS = [0.1, -0.1, 0.3, -0.3, 0.5, -0.5, 0.75, -0.75]; // as shares of the length of a line
 const GOLDEN_ANGLE = 2.39996;
 
 const dot = (a, b) => a.reduce((sum, value, at) => sum + value * (b[at] ?? 0), 0);
@@ -77,6 +78,24 @@ function layout(nodes, width) {
   return { places: new Map(nodes.map((one, n) => [one.name, points[n]])), scale };
 }
 
+/** Returns the flattest curve between two places that best avoids nodes and their labels. */
+function curve(a, b, obstacles, width) {
+  const curves = BENDS.map((bend) => {
+    const via = { x: (a.x + b.x) / 2 + bend * (b.y - a.y), y: (a.y + b.y) / 2 - bend * (b.x - a.x) };
+    let hits = 0;
+    for (let t = 0; t < 1; t += 0.02) {
+      const along = (axis) => (1 - t) ** 2 * a[axis] + 2 * t * (1 - t) * via[axis] + t ** 2 * b[axis];
+      const [x, y] = [along("x"), along("y")];
+      const covers = (one) =>
+        Math.abs(x - one.x) < 30 && y < one.y + 58 && y > one.y + (one === a || one === b ? 20 : -24);
+      hits += x < 0 || x > width || y < 0 || y > HEIGHT ? Infinity : obstacles.some(covers);
+    }
+    return { via, hits };
+  });
+  const { via } = curves.reduce((best, one) => (one.hits < best.hits ? one : best));
+  return `M${a.x} ${a.y}Q${via.x} ${via.y} ${b.x} ${b.y}`;
+}
+
 function Node({ node: { name, status, health }, place: { x, y }, role, labelled, dc }) {
   const radius = role ? 19 : labelled ? 11 : 5;
   const state = role ?? (health === "alive" ? "client" : health);
@@ -88,7 +107,7 @@ function Node({ node: { name, status, health }, place: { x, y }, role, labelled,
     <title>${description}</title>
     <g transform="translate(${x} ${y})">
       ${status !== "passing" && html`<circle class="ring ${status}" r=${radius + 5} />`}
-      <circle class=${state} r=${radius} />
+      <circle class="${state} ${status}" r=${radius} />
       <text class="mark" y="5">${{ leader: "★", failed: "✕" }[state]}</text>
       ${labelled && html`<text y=${radius + 20}>${name.length > 18 ? `${name.slice(0, 17)}…` : name}</text>`}
       ${labelled && state !== "client" && html`<text class="faint" y=${radius + 34}>${state}</text>`}
@@ -107,9 +126,8 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
   function line(kind, ...ends) {
     const [a, b] = ends.map((name) => places.get(name)).sort((p, q) => p.x - q.x);
     if (!a || !b) return null;
-    // An arc, because a straight line would pass through the nodes between its ends.
-    const radius = 1.2 * Math.hypot(a.x - b.x, a.y - b.y);
-    return html`<path class=${kind} d="M${a.x} ${a.y}A${radius} ${radius} 0 0 1 ${b.x} ${b.y}" />`;
+    const obstacles = agents.length <= LABELS_MAX ? [...places.values()] : [a, b];
+    return html`<path class=${kind} d=${curve(a, b, obstacles, width)} />`;
   }
   function node(one) {
     const labelled = agents.length <= LABELS_MAX || roles.has(one.name) || one.status !== "passing";
@@ -137,7 +155,7 @@ export function NodeMap({ overview: { nodes, servers, leader, problems }, dc }) 
       <span><i class="lossy" />packet loss</span>
       <span><i class="ring" />node with a problem</span>
       <span
-        >${scale ? `width ≈ ${Number(((1000 * width) / scale).toPrecision(2))} ms` : "distances are not measured yet"}</span
+        >${scale ? `a round trip across the whole map takes about ${Number(((1000 * width) / scale).toPrecision(2))} ms` : "distances are not measured yet"}</span
       >
     </p>`;
 }

@@ -1,6 +1,7 @@
 // Small components that several views use. Preact renders all values as text, never as markup.
 
 import { query, route } from "./api.js";
+import { splitCause } from "./causes.js";
 
 export const html = htm.bind(preact.h);
 const { useState } = preactHooks;
@@ -105,11 +106,13 @@ export function Field({ label, name, ...rest }) {
 /** An event or a problem with its cause; it links to its subject. */
 export function Finding({ status, text, cause, service, node }) {
   const target = service ? link("services", { name: service }) : node && link("history", { node });
+  const [reason, details] = splitCause(cause);
   return html`<div class="finding">
     <${Sign} status=${status} />
     <div>
       ${target ? html`<a href=${target}>${text}</a>` : html`<b>${text}</b>`}
-      ${cause && html`<span class="cause">: ${cause}</span>`}
+      ${cause && html`<span class="cause">: ${reason}</span>`}
+      ${details && html`<small class="faint">${details}</small>`}
     </div>
   </div>`;
 }

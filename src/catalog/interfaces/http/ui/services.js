@@ -35,7 +35,7 @@ function Summaries({ overview: { services, problems } }) {
   function cells(one) {
     const present = STATUSES.filter((status) => one[status]);
     return [
-      html`<${Sign} status=${worst((status) => one[status])} />
+      html`<${Sign} status=${worst((status) => one[status] || (status === "warning" && fails(one)))} />
         <a href=${link("services", { name: one.name })}>${one.name}</a>`,
       html`<span class="bar"
           >${present.map((status) => html`<i class=${status} style=${{ flexGrow: one[status] }} />`)}</span
@@ -150,7 +150,7 @@ function Reach({ name, dc, overview: { services, datacenter, dns_domain } }) {
 export function Services({ overview, parameters: { name, search, filter, dc } }) {
   return html` ${
       name &&
-      html`<${Problems} problems=${overview.problems.filter((one) => one.service === name)} />
+      html`<${Problems} problems=${overview.problems.filter((one) => one.service === name)} services=${overview.services} />
         <${Reach} name=${name} dc=${dc} overview=${overview} />`
     }
     <${Search}>
