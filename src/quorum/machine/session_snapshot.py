@@ -19,7 +19,7 @@ from attrs import asdict, frozen
 
 from quorum.machine.result_codec import decode
 
-MAGIC: Final = b"quorum.machine.sessions/2\n"
+MAGIC: Final = b"quorum.sessions/2\n"
 """The prefix of a snapshot with sessions; it identifies the format and its version."""
 
 _SIZE = struct.Struct("<Q")
