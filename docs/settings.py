@@ -80,7 +80,8 @@ def rows(kind: Any, defaults: object = None) -> Iterator[str]:
     texts = descriptions(kind)
     for one in attrs.fields(kind):
         if one.init and not one.inherited and one.name not in SKIPPED:
-            unit = next(u for pattern, u in UNITS if re.search(pattern, f"{one.name}: {one.type}"))
+            declaration = f"{one.name}: {kind.__annotations__[one.name]}"
+            unit = next(unit for pattern, unit in UNITS if re.search(pattern, declaration))
             default = one.default
             if default is not attrs.NOTHING:
                 default = getattr(defaults, one.name, default)

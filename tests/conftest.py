@@ -11,7 +11,7 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, Phase, settings
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent.parent
@@ -19,6 +19,10 @@ ROOT = Path(__file__).resolve().parent.parent
 # A slow or busy machine must not make a test fail.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+# A sabotage run needs any failure, not the smallest one.
+settings.register_profile(
+    "sabotage", settings(), phases=[Phase.explicit, Phase.generate], database=None
+)
 
 
 def seed_of_code() -> int:

@@ -70,7 +70,8 @@ def _line(result: dict[str, Any]) -> str:
 def _run_within(row: Row, test: str) -> int:
     with pytest.MonkeyPatch.context() as patch:
         row.break_rule(patch)
-        return int(pytest.main([test, "-q", "-x", "-p", "no:cacheprovider"]))
+        options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=sabotage"]
+        return int(pytest.main([test, *options]))
 
 
 def _write(text: str) -> None:

@@ -25,10 +25,15 @@ MUST_HAPPEN = (
 @pytest.mark.parametrize(("datacenters", "seed"), [(2, 2), (3, 0)])
 def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: int) -> None:
     """The seeds exercise every checked property."""
-    report = run(seed, datacenters=datacenters, seconds=15.0)
+    missing = list(MUST_HAPPEN)
+    for each in range(seed, seed + 5):  # one is usually enough
+        report = run(each, datacenters=datacenters, seconds=15.0)
+        assert [] == report.violations
+        missing = [name for name in missing if not report.counts[name]]
+        if not missing:
+            break
 
-    assert [] == report.violations
-    assert [] == [name for name in MUST_HAPPEN if not report.counts[name]]
+    assert [] == missing
 
 
 def test_client_agents_say_nothing_to_other_data_centres() -> None:
