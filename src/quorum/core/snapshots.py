@@ -67,19 +67,21 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
     """Return how many entries before `stop` to keep: the tail, or more for a follower.
 
     A follower that receives a snapshot needs all entries after it. If they were dropped meanwhile,
-    it would need the next snapshot, and under load it would never catch up.
+    it would need the next snapshot, and under load it would never catch up. A follower that
+    thrifty rounds have deferred needs the entries that were held back.
     """
     log, config, keep = state.log, state.config, tail
     since = state.now - CATCH_UP_TIMEOUTS * config.election_timeout
-    for peer in state.peers.values():
+    for name, peer in state.peers.items():
         if peer.mode is Mode.REPLICATE and peer.match + 1 >= stop - tail:
             peer.snapshot = 0
         start = max(peer.snapshot, peer.match) + 1
-        if peer.snapshot and peer.contact > since and log.first <= start < stop:
+        will_need = peer.snapshot or name in state.deferred
+        if will_need and peer.contact > since and log.first <= start < stop:
             size = log.size(start, stop) + ENTRY_BYTES * (stop - start)
             if size <= config.catch_up_bytes_max:
                 keep = max(keep, stop - start)
-            else:
+            elif peer.snapshot:
                 text = (
                     "drops entries that a follower needs after its snapshot, so it needs another "
                     "one: raise catch_up_bytes_max or snapshot_rate"

@@ -93,3 +93,14 @@ def test_a_follower_with_callers_is_not_deferred(make_group, reads):
 
     assert len(group.applied[deferred]) == 6
     assert write(group) == {"b", "c"}
+
+
+def test_a_deferred_follower_needs_no_snapshot(make_group):
+    """Compaction keeps the entries that the leader has held back, even beyond the usual tail."""
+    group = busy(make_group("abc", evolve(CONFIG, snapshot_entries=10, tail_entries=2)))
+    for _ in range(20):
+        write(group)
+    group.pass_time(CONFIG.commit_delay)
+
+    assert group.snapshots == []
+    assert all(len(group.applied[name]) == 25 for name in "abc")
