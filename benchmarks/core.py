@@ -133,9 +133,10 @@ class Group:
         self.run({self.leader: [Proposed(self.tag, commands)]})
 
     def spread_commit(self) -> None:
-        """Send the last commit index to the followers."""
-        self.now = self.nodes[self.leader].deadline
-        self.run({self.leader: []})
+        """Send the last commit index to the followers, also to one that rounds leave out."""
+        for _ in range(3):
+            self.now = max(self.now, self.nodes[self.leader].deadline)
+            self.run({self.leader: []})
 
 
 def plain(batch: int) -> Iterator[tuple[bytes, ...]]:
