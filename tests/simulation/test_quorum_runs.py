@@ -214,3 +214,8 @@ def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
 def test_a_forwarded_change_does_not_outlive_the_repair():
     """It made two servers that stay down necessary for a majority, which looked like a deadlock."""
     assert run(2007260, steps=600).violations == []
+
+
+def test_the_rejection_of_an_old_term_answers_no_round_of_the_new_one():
+    """The same server led both terms, and used the round's number twice."""
+    assert run(2015119, steps=600, nodes=5).violations == []

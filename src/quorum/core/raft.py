@@ -279,7 +279,8 @@ class Raft:
         state = self._state
         match message:
             case AppendEntries() | InstallSnapshot():
-                state.send(sender, state.reply(message.round, None))
+                # No round: the sender may have restarted, and use the same number in this term.
+                state.send(sender, state.reply(0, None))
             case ReadIndex():
                 state.send(sender, ReadIndexReply(state.term, message.context, None))
             case Forward():

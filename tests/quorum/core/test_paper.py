@@ -316,7 +316,7 @@ def test_a_leader_of_an_older_term_is_refused():
 
     effects = server.receive("b", append(4, (1, 1), log(4, first=2)))
 
-    assert [("b", AppendReply(5, 1, None))] == sent(effects, AppendReply)
+    assert [("b", AppendReply(5, 0, None))] == sent(effects, AppendReply)
     assert server.raft.statistics().last_index == 1
 
 

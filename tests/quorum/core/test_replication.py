@@ -116,7 +116,7 @@ def test_a_stale_leader_learns_the_newer_term():
 
     effects = hear(server, AppendEntries(3, 0, 0, 0, 9, Entries(1)))
 
-    assert [AppendReply(5, 9, None)] == replies(effects)
+    assert [AppendReply(5, 0, None)] == replies(effects)
     assert server.statistics().leader is None
 
 
