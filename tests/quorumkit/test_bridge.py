@@ -99,6 +99,10 @@ class Manager:
             await trio.lowlevel.checkpoint_if_cancelled()
             self.steps.append("left")
 
+    async def break_during_call(self):
+        self.broken.set()
+        await trio.sleep_forever()
+
     def wait_left(self):
         while self.steps[-1] != "left":
             time.sleep(0.001)
@@ -218,10 +222,11 @@ def test_a_thread_hears_why_its_calls_end():
     told = []
 
     def work():
-        with threads_entered(Manager(fails_after=0.01).open(), first, Stopped) as callers:
+        manager = Manager()
+        with threads_entered(manager.open(), first, Stopped) as callers:
             for _ in range(2):
                 try:
-                    callers.run(trio.sleep_forever)
+                    callers.run(manager.break_during_call)
                 except Stopped as error:
                     told.append(str(error))
             with callers.enter(Manager().open()):
@@ -416,7 +421,7 @@ def test_all_packages_of_a_process_share_the_thread():
 @pytest.mark.parametrize("writes", [False, True])
 def test_only_a_call_that_writes_can_be_in_doubt(writes):
     """Whatever ends a read, it has changed nothing."""
-    manager = Manager(fails_after=0.01).open()
+    manager = Manager()
     errors = []
 
     def make_error(error):
@@ -425,9 +430,9 @@ def test_only_a_call_that_writes_can_be_in_doubt(writes):
 
     with (
         pytest.raises(OSError, match="full"),
-        threads_entered(manager, first, make_error) as callers,
+        threads_entered(manager.open(), first, make_error) as callers,
     ):
-        callers.run(trio.sleep_forever, writes=writes)
+        callers.run(manager.break_during_call, writes=writes)
     assert writes == errors[0].in_doubt
     assert writes == ("may have happened" in str(errors[0]))
 
