@@ -6,6 +6,7 @@ QUORUMKIT_SEED to try others.
 
 from __future__ import annotations
 
+import gc
 import hashlib
 import os
 from pathlib import Path
@@ -47,6 +48,12 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_xdist_auto_num_workers() -> int:
     """One more than there are processors: many tests wait for processes that they started."""
     return (os.cpu_count() or 1) + 1
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_report_header() -> str:

@@ -58,7 +58,7 @@ class Counter(CommandMachine):
 
 def cluster():
     """Return the arguments for three servers in one process."""
-    network, config = MemoryNetwork(), Config(heartbeat=0.02, election_timeout=0.15)
+    network, config = MemoryNetwork(), Config(heartbeat=0.02, election_timeout=0.75)
     return {
         name: {
             "id": name,
