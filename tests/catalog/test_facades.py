@@ -162,11 +162,14 @@ def test_the_end_of_a_connection_lets_go(address):
     """The locks of other threads are released, and those threads are woken."""
     outcomes, holds = [], threading.Event()
 
+    async def endless_call() -> None:
+        holds.set()  # only now is it certain that the connection ends during a call
+        await trio.sleep_forever()
+
     def work(registry: blocking.Catalog) -> None:
         try:
             with registry.lock("shared"):
-                holds.set()
-                registry.wait_change("nobody", registry.lookup("nobody").index, 60)
+                registry.callers.run(endless_call)
         except Indeterminate as error:
             outcomes.append(str(error))
 
