@@ -17,8 +17,14 @@ from hypothesis import HealthCheck, Phase, settings
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent.parent
 
-# A slow or busy machine must not make a test fail.
-settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# A slow or busy machine must not make a test fail. The parent profile is explicit, because
+# hypothesis otherwise chooses one that ignores the seed when the variable CI is set.
+settings.register_profile(
+    "untimed",
+    settings.get_profile("default"),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
 settings.load_profile("untimed")
 # A sabotage run needs any failure, not the smallest one.
 settings.register_profile(
