@@ -35,10 +35,10 @@ from catalog.node.unique_name import UniqueName
 from catalog.requests import (
     AgentDetails,
     AgentInfo,
-    AskedNode,
     ChangeKeys,
     ExecuteQuery,
     ForceLeave,
+    GetNode,
     Info,
     InspectAgent,
     InspectCluster,
@@ -177,7 +177,7 @@ class Agent(Catalog):
         """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""
         while True:
             try:
-                await self.ask(AskedNode(self.name))
+                await self.ask(GetNode(self.name))
                 if self.parts.config.server:
                     leader = (await self.ask(Info())).leader
                 else:

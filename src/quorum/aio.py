@@ -59,7 +59,7 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
 
     async def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
-        start = self.inner.ask
+        start = self.inner.submit
         return succeeded(await self.callers.wait(lambda reply: start(command).then(reply)))
 
     async def look(self, function: Callable[[], T]) -> T:

@@ -64,7 +64,7 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
 
     def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
-        start = self.inner.ask
+        start = self.inner.submit
         return succeeded(self.callers.wait(lambda reply: start(command).then(reply)))
 
     def look(self, function: Callable[[], T]) -> T:

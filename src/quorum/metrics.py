@@ -50,7 +50,7 @@ GAUGES = {
 """Fields of `Statistics` that are exposed as they are, with their help."""
 
 COUNTERS = {
-    "turns": "Iterations of the driver's loop.",
+    "steps": "Batches of events that the Raft core handled.",
     "messages_received": "Messages from other servers.",
     "messages_sent": "Messages for other servers, some of which may have been dropped.",
     "writes": "Writes submitted to the storage.",

@@ -21,9 +21,9 @@ from catalog import (
     open_catalog,
 )
 from catalog.requests import (
-    AskedNode,
     Checks,
     Get,
+    GetNode,
     Items,
     LocalChecks,
     Lookup,
@@ -65,7 +65,7 @@ async def node_is(agent: Agent, status: Status) -> None:
     """Wait until gossip's word about the agent's node is in the catalog."""
     after: int | None = None
     while True:
-        reply = await agent.ask(AskedNode(agent.name, after=after))
+        reply = await agent.ask(GetNode(agent.name, after=after))
         if reply.value and reply.value.health and reply.value.health.status is status:
             return
         after = reply.index

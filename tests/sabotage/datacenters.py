@@ -110,10 +110,10 @@ def first_data_centre_asked_first(patch: pytest.MonkeyPatch) -> None:
     """Each write depends on a primary data centre, as Consul's tokens do."""
     answer = Dispatcher.answer
 
-    async def sabotaged(dispatcher: Dispatcher, request: Any, *, direct: bool = False) -> Any:
-        if isinstance(request, Write) and not request.datacenter and not direct:
+    async def sabotaged(dispatcher: Dispatcher, request: Any, *, no_forward: bool = False) -> Any:
+        if isinstance(request, Write) and not request.datacenter and not no_forward:
             await answer(dispatcher, Get("primary", datacenter="dc1"))
-        return await answer(dispatcher, request, direct=direct)
+        return await answer(dispatcher, request, no_forward=no_forward)
 
     patch.setattr(Dispatcher, "answer", sabotaged)
 

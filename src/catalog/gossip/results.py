@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from catalog.gossip.view import GossipView
-from catalog.requests import AskedNode, Checks, Lookup, Nodes, Read, Services
+from catalog.requests import Checks, GetNode, Lookup, Nodes, Read, Services
 from catalog.state.services import has_meta
 from catalog.values.model import Instance, NodeCheck, NodeView, View
 from catalog.values.unchecked import replaced
@@ -50,7 +50,7 @@ FINDERS: Final[Mapping[type[Read[Any]], Callable[[GossipView, Any], Any]]] = {
     Lookup: _lookup,
     Services: _services,
     Nodes: _nodes,
-    AskedNode: lambda view, read: next(view.nodes(read.name), None),
+    GetNode: lambda view, read: next(view.nodes(read.name), None),
     Checks: _checks,
 }
 

@@ -35,10 +35,10 @@ from catalog.node.saver import Saver
 from catalog.node.sync_interval import SyncInterval
 from catalog.requests import (
     Ask,
-    AskedNode,
     Deregister,
     DeregisterLocalCheck,
     Drain,
+    GetNode,
     Heartbeat,
     LocalCheck,
     LocalChecks,
@@ -241,7 +241,7 @@ class AntiEntropy:
         """Read a node (empty: this one) with the token of a check's service; see `Read`."""
         name = node or self.local.node.name
         token = self.local.registrations[self.local.owner(check_id)].token
-        return await self._ask(AskedNode(name, after=after, wait=wait, acl_token=token))
+        return await self._ask(GetNode(name, after=after, wait=wait, acl_token=token))
 
     def _log_status(self, check_id: str) -> None:
         """Log the new status of a check with the output that explains it."""
@@ -393,7 +393,7 @@ class AntiEntropy:
         changed, local.changed = local.changed, {}
         try:
             if stored is None:
-                reply = await self._ask(AskedNode(local.node.name, replication=RAFT))
+                reply = await self._ask(GetNode(local.node.name, replication=RAFT))
                 self._index, stored = reply.index, stored_of(reply.value, local.node.role)
                 unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
                 found = dict.fromkeys((*local.registrations, *(stored or ())))

@@ -46,7 +46,6 @@ from catalog.values.prepared_queries import PreparedQuery, QueryResult, QuerySer
 __all__ = [
     "WAIT_SECONDS_MAX",
     "Answer",
-    "AskedNode",
     "AskedQuery",
     "AskedSession",
     "Checks",
@@ -59,6 +58,7 @@ __all__ = [
     "FollowMany",
     "FollowedNews",
     "Get",
+    "GetNode",
     "GossipServices",
     "Items",
     "KeyNews",
@@ -187,7 +187,7 @@ class Nodes(Read[tuple[NodeView, ...]]):
 
 @request(needs=FILTERED)
 @frozen
-class AskedNode(Read[NodeView | None]):
+class GetNode(Read[NodeView | None]):
     """Return a node with its instances."""
 
     name: str = field(validator=check_name)

@@ -67,14 +67,14 @@ class Connections(ABC):
 
     @abstractmethod
     async def fetch(
-        self, address: Address, request: Request[Any], *, direct: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
     ) -> Packed:
         """Send a request; return the result as it came, so that it can be passed on undecoded.
 
         Args:
             address: the address of the agent.
             request: the request to send.
-            direct: the agent must answer by itself, or raise `NotLeading`.
+            no_forward: the agent must answer by itself, or raise `NotLeading`.
             patience: seconds to wait for the answer.
 
         Raises:
@@ -85,10 +85,12 @@ class Connections(ABC):
         """
 
     async def call(
-        self, address: Address, request: Request[T], *, direct: bool = False, patience: float
+        self, address: Address, request: Request[T], *, no_forward: bool = False, patience: float
     ) -> T:
         """Send a request and return the result; see `fetch`."""
-        answer: T = unpacked(await self.fetch(address, request, direct=direct, patience=patience))
+        answer: T = unpacked(
+            await self.fetch(address, request, no_forward=no_forward, patience=patience)
+        )
         return answer
 
     def in_doubt(self, address: Address) -> bool:  # noqa: ARG002 - subclasses know more
@@ -142,7 +144,7 @@ class Connection:
             return 0.0
         return trio.current_time() - max(self._channel.heard, self._began)
 
-    async def call(self, method: str, body: bytes, *, direct: bool, patience: float) -> bytes:
+    async def call(self, method: str, body: bytes, *, no_forward: bool, patience: float) -> bytes:
         """Return the body of the answer; raise `ConnectionLost`, or the error that was answered."""
         number = next(self._numbers)
         now = trio.current_time()
@@ -157,7 +159,7 @@ class Connection:
                 with trio.move_on_at(pending.deadline):
                     await self._channel.room()
             if not (self._channel.full or self.ended.is_set() or pending.answered.is_set()):
-                self._channel.put(Call(number, method, direct, body))
+                self._channel.put(Call(number, method, no_forward, body))
                 sent = True
                 await pending.answered.wait()
         finally:
@@ -262,13 +264,13 @@ class SocketConnections(Connections):
         return 0 <= trio.current_time() - failed < DOUBT_SECONDS
 
     async def fetch(
-        self, address: Address, request: Request[Any], *, direct: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
     ) -> Packed:
         """See `Connections.fetch`."""
         body = dumps(request, bytes_max=CALL_BYTES_MAX - 1024)
         connection = await self._connect(address)
         name = type(request).__name__
-        answer = await connection.call(name, body, direct=direct, patience=patience)
+        answer = await connection.call(name, body, no_forward=no_forward, patience=patience)
         return Packed(answer, request.RESULT)
 
     async def wait_end(self, address: Address) -> None:

@@ -46,14 +46,14 @@ class Dispatcher:
         answer: T = unpacked(await self.answer(request))
         return answer
 
-    async def answer(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def answer(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """Return the result, which is `Packed` if another agent answered; see `Route.ask`."""
         overlay = self.overlays.get(type(request))
-        if overlay is not None and not direct and not self.is_elsewhere(request):
+        if overlay is not None and not no_forward and not self.is_elsewhere(request):
             return await overlay(request)
-        return await self.route(request, direct=direct)
+        return await self.route(request, no_forward=no_forward)
 
-    async def route(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def route(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """Return the result as `answer` does, but without `overlays`."""
         if self.cache is not None and isinstance(request, Lookup) and request.max_age is not None:
             return await self.cache.lookup(request)
@@ -65,9 +65,9 @@ class Dispatcher:
         if handler is not None:
             return await handler(request)
         route = self._wan if request.ANSWERER is Answerer.WAN else self._servers
-        return await route.ask(request, direct=direct)
+        return await route.ask(request, no_forward=no_forward)
 
-    async def answer_remote(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def answer_remote(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """Answer a request from another data centre; raise `ValueError` if it is not for this one.
 
         Requests are never forwarded to a third data centre.
@@ -78,7 +78,7 @@ class Dispatcher:
                 f"a request for data centre {request.datacenter!r} came to {self._datacenter!r}, "
                 f"which does not forward it; nothing was done"
             )
-        return await self.answer(request, direct=direct)
+        return await self.answer(request, no_forward=no_forward)
 
     def with_caller(self, request: Request[Any]) -> Request[Any]:
         """Add the caller's address to `Request.forwarded_for`, if there is an audit log."""

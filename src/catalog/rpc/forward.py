@@ -55,8 +55,8 @@ NO_SERVER: Final = (
 class Route(Protocol):
     """A way to have requests answered; results from other agents come as `Packed`."""
 
-    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:
-        """Return the result; with `direct` fail instead of forwarding the request."""
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
+        """Return the result; with `no_forward` fail instead of forwarding the request."""
 
 
 class RetryBudget:
@@ -101,7 +101,7 @@ class ServerRoute:
         self._hold = hold
         self._random = random
 
-    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """See `Route.ask`."""
         budget = RetryBudget(self._hold, self._random)
         while True:
@@ -115,19 +115,19 @@ class ServerRoute:
                 leader = refusal.leader if isinstance(refusal, quorum.NotLeader) else None
             except OtherServer as other:
                 address = self._servers().get(other.name)
-                if direct or address is None:
+                if no_forward or address is None:
                     raise
                 return await self._connections.fetch(
-                    address, request, direct=True, patience=self._hold + PATIENCE_SECONDS
+                    address, request, no_forward=True, patience=self._hold + PATIENCE_SECONDS
                 )
             except NoLeader as refusal:
                 error = refusal
-            if direct:
+            if no_forward:
                 raise NotLeading(str(error))
             for address in self._others(request, leader):
                 try:
                     return await self._connections.fetch(
-                        address, request, direct=True, patience=self._hold + PATIENCE_SECONDS
+                        address, request, no_forward=True, patience=self._hold + PATIENCE_SECONDS
                     )
                 except NotLeading as refusal:  # it was deposed: there will be another leader
                     error = NoLeader(str(refusal))
@@ -185,7 +185,7 @@ class NoRoute:
     def __init__(self, datacenter: str) -> None:
         self._datacenter = datacenter
 
-    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:  # noqa: ARG002
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:  # noqa: ARG002
         """List this data centre as the only one; raise `ServersNeeded` for all other requests."""
         if isinstance(request, Datacenters):
             return (Datacenter(name=self._datacenter, distance=0.0, servers=()),)
@@ -257,10 +257,10 @@ class Forwarder:
         self._until = inf
 
     async def ask(
-        self, request: Request[Any], *, direct: bool = False, hold: float | None = None
+        self, request: Request[Any], *, no_forward: bool = False, hold: float | None = None
     ) -> Any:
         """See `Route.ask`; `hold` replaces the usual time, 0 means: try each agent once."""
-        if direct:
+        if no_forward:
             raise NotLeading("this agent is not a server")
         budget = RetryBudget(self._hold if hold is None else hold, self._random)
         patience = self._hold + request.patience + PATIENCE_SECONDS

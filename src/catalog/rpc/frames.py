@@ -49,7 +49,7 @@ class Call:
     id: int
     method: str
     """A key of `REQUESTS`."""
-    direct: bool
+    no_forward: bool
     """True if the agent must not forward the request."""
     body: bytes
 

@@ -75,8 +75,8 @@ Admitted: TypeAlias = tuple[Call, Request[Any], trio.CancelScope]
 class Answer(Protocol):
     """A function that answers the requests of others."""
 
-    async def __call__(self, request: Request[Any], /, *, direct: bool) -> Any:
-        """Return the result; with `direct` fail instead of forwarding the request."""
+    async def __call__(self, request: Request[Any], /, *, no_forward: bool) -> Any:
+        """Return the result; with `no_forward` fail instead of forwarding the request."""
 
 
 class Serving:
@@ -205,11 +205,13 @@ class Serving:
         return await self._trust.accept(raw)
 
 
-def _answer_by_role(answer: Answer, stream: Stream, request: Request[Any], *, direct: bool) -> Any:
+def _answer_by_role(
+    answer: Answer, stream: Stream, request: Request[Any], *, no_forward: bool
+) -> Any:
     """Require a server certificate for `Join`, because that request needs no token."""
     if type(request) is Join:
         check_role(stream, ("server",))
-    return answer(request, direct=direct)
+    return answer(request, no_forward=no_forward)
 
 
 class Calls:
@@ -322,7 +324,7 @@ class Calls:
 
     async def _handle(self, call: Call, request: Request[Any]) -> Result | Failure:
         try:
-            answer = await self._answer_request(request, direct=call.direct)
+            answer = await self._answer_request(request, no_forward=call.no_forward)
             await self._channel.room()  # limits the encoded answers that wait
             if isinstance(answer, Packed):
                 return Result(call.id, answer.data)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.requests import (
-    AskedNode,
     AskedQuery,
     AskedSession,
     Checks,
@@ -20,6 +19,7 @@ from catalog.requests import (
     ExecuteQuery,
     ExplainQuery,
     Get,
+    GetNode,
     History,
     InstancesAt,
     Items,
@@ -92,7 +92,7 @@ def _nodes(tables: Tables, read: Nodes) -> Found:
     return tuple(found), services.nodes_index, (("nodes", ""),)
 
 
-def _node(tables: Tables, read: AskedNode) -> Found:
+def _node(tables: Tables, read: GetNode) -> Found:
     view: NodeView | None = tables.services.node(read.name)
     return view, tables.services.node_index(read.name), (("node", read.name),)
 
@@ -227,7 +227,7 @@ FINDERS: Final[Mapping[type[Read[Any]], Callable[[Tables, Any], Found]]] = {
     Lookup: _lookup,
     Services: _services,
     Nodes: _nodes,
-    AskedNode: _node,
+    GetNode: _node,
     Checks: _checks,
     Get: _get,
     Keys: _keys,

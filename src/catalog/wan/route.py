@@ -45,7 +45,7 @@ class DirectWanRoute:
         self._forwarders: dict[str, Forwarder] = {}
         """By data centre."""
 
-    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """See `Route.ask`."""
         there = request.datacenter
         servers = self._servers(there) or self._pool.view().servers(there)
@@ -57,7 +57,7 @@ class DirectWanRoute:
         failed = not servers[0].alive
         try:
             return await self._forwarder(there).ask(
-                request, direct=direct, hold=0.0 if failed else None
+                request, no_forward=no_forward, hold=0.0 if failed else None
             )
         except NoServers as error:
             why = "all of them have failed, as seen from here" if failed else "the link may be cut"
@@ -101,7 +101,7 @@ class IndirectWanRoute:
             connections, lambda: shuffled(self._gateways, random), hold=hold, random=random
         )
 
-    async def ask(self, request: Request[Any], *, direct: bool = False) -> Any:
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """See `Route.ask`."""
         if self._servers and not self._gateways:
             if isinstance(request, Datacenters):
@@ -110,7 +110,7 @@ class IndirectWanRoute:
                 f"data centre {self._datacenter!r} is alone: none of its servers has bind_wan, "
                 f"where it would meet others; nothing was done"
             )
-        return await self._forwarder.ask(request, direct=direct)
+        return await self._forwarder.ask(request, no_forward=no_forward)
 
     def _only_datacenter(self) -> tuple[Datacenter, ...]:
         return WanView(

@@ -33,7 +33,7 @@ class ChangesLost(QuorumError):
 
 @frozen
 class Lease(Generic[V]):
-    """What is stored under a key."""
+    """The record that is stored under a key."""
 
     value: V
     version: int

@@ -141,7 +141,7 @@ def _new_cluster_id(state: State, ids: dict[NodeId, ServerId]) -> ClusterId:
 
 
 def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -> bool:
-    """Whether an answer comes from the disk that this leader replicates to (rule 3).
+    """Return True if an answer comes from the disk that this leader replicates to (rule 3).
 
     If that disk has been silent for an election timeout, the leader turns to the one that answers
     now, and finds out anew what it has. Until then the other one is ignored.

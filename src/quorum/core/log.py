@@ -93,7 +93,7 @@ class Log:
 
     @property
     def is_founded(self) -> bool:
-        """Whether the log proves that its first configuration was committed.
+        """True if the log proves that its first configuration was committed.
 
         Leaders append nothing but configurations before that (see `quorum.core.identity`).
         """

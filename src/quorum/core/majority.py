@@ -44,7 +44,7 @@ def won(members: Members, votes: Mapping[NodeId, bool]) -> bool:
 
 
 def lost(members: Members, votes: Mapping[NodeId, bool]) -> bool:
-    """Whether the refusals so far make winning impossible."""
+    """Return True if the refusals so far make winning impossible."""
     return any(
         sum(not votes.get(voter, True) for voter in voters) * 2 >= len(voters)
         for voters in (members.voters, members.outgoing)

@@ -181,7 +181,7 @@ def promote_learners(state: State) -> None:
 
 
 def may_lead(state: State) -> bool:
-    """Whether this server may stand for election.
+    """Return True if this server may stand for election.
 
     Voters may, and so may a server whose removal is not known to be committed: it may be the only
     one whose log is good enough, and "might still be needed until the C_new entry is committed"
@@ -196,7 +196,7 @@ def may_lead(state: State) -> bool:
 
 
 def has_vote(members: Members, state: State) -> bool:
-    """Whether this server is a voter, and the configuration names its disk."""
+    """Return True if this server is a voter, and the configuration names its disk."""
     return members.may_vote(state.id, state.identity.server_id)
 
 
@@ -213,6 +213,6 @@ def has_removed(state: State, candidate: NodeId, request: RequestVote) -> bool:
 
 
 def is_removed(state: State) -> bool:
-    """Whether this leader is not in the committed configuration, and so must step down (§6)."""
+    """Return True if this leader is not in the committed configuration and must step down (§6)."""
     members = state.log.members
     return not members.is_voter(state.id) and state.commit >= state.log.members_index

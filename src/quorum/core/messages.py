@@ -190,7 +190,7 @@ class Members:
 
     @property
     def joint(self) -> bool:
-        """Whether a change is under way."""
+        """True if a change is under way."""
         return bool(self.outgoing)
 
     @property
@@ -199,7 +199,7 @@ class Members:
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners}))
 
     def is_voter(self, name: NodeId) -> bool:
-        """Whether this server's vote counts in either majority."""
+        """Return True if this server's vote counts in either majority."""
         return name in self.voters or name in self.outgoing
 
     def counts(self, name: NodeId, server_id: ServerId) -> bool:

@@ -69,10 +69,10 @@ class Progress:
     server_id: ServerId = ""
     """The disk that answers, or the one of the configuration as long as none has."""
     counts: bool = True
-    """Whether its answers count for majorities (see `quorum.core.identity`)."""
+    """True if its answers count for majorities (see `quorum.core.identity`)."""
 
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
-        """Whether entries may be sent now."""
+        """Return True if entries may be sent now."""
         match self.mode:
             case Mode.REPLICATE:
                 return (

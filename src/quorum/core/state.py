@@ -323,7 +323,7 @@ class State:
 
     @property
     def is_founded(self) -> bool:
-        """Whether the bootstrap of the cluster is known to be committed, if it needs one."""
+        """True if the bootstrap of the cluster is known to be committed, if it needs one."""
         return self.commit > 0 or not self.identity.server_id or self.log.is_founded
 
     @property
@@ -333,7 +333,7 @@ class State:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this server leads its term."""
+        """True if this server leads its term."""
         return self.role is _LEADER
 
     @property
@@ -356,7 +356,7 @@ class State:
 
     @property
     def stalled(self) -> bool:
-        """Whether a write has been under way for longer than `Config.disk_grace`."""
+        """True if a write has been under way for longer than `Config.disk_grace`."""
         return self.now - self.gate.stalled_since() >= self.config.disk_grace
 
     @property

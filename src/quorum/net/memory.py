@@ -117,7 +117,7 @@ class MemoryLink:
         return peer if all(accepted) else None
 
     def accepts(self, peer: MemoryLink) -> bool:
-        """Whether the other end may belong to the same cluster; if not, log why, once."""
+        """Return True if the other end may belong to the same cluster; if not, log why, once."""
         try:
             check_clusters(self.identity, peer.identity, peer.id)
         except WrongCluster as error:

@@ -89,16 +89,13 @@ def simulate(
 
     def play(seed: int, *, trace: bool = False) -> Report:
         tried = MachineUnderTest(in_sessions(machine), invariant=invariant, outcome=outcome)
-        size = {"steps": steps, "nodes": nodes}
-        settings = config or draw_config(Random(seed))
-        if isinstance(without_sessions(tried.machine()), Replicated):
-            settings = evolve(settings, forward=True)  # as `open_replica` does
         trial = prepare(
             seed,
-            **size,
+            steps=steps,
+            nodes=nodes,
             workload=tried,
             faults=faults,
-            config=settings,
+            config=_config_for(tried, config or draw_config(Random(seed))),
             trace=trace,
             seconds=seconds or 0.0,
         )
@@ -106,27 +103,46 @@ def simulate(
         ClientTasks(trial, workload, clients, tried.history).run()
         return trial.found
 
+    total = _run_seeds(play, seeds, Path(pages))
+    if seconds is None:
+        _warn_if_time_matters(machine, total.shortest)
+    return total
+
+
+def _config_for(tried: MachineUnderTest, config: Config) -> Config:
+    """Turn on forwarding for a replicated object, as `open_replica` does."""
+    if isinstance(without_sessions(tried.machine()), Replicated):
+        return evolve(config, forward=True)
+    return config
+
+
+def _run_seeds(play: Callable[..., Report], seeds: Iterable[int], pages: Path) -> Report:
+    """Run each seed and add up the reports; raise `SimulationFailed` at the first violation."""
     total = Report()
     for seed in (int(os.environ[SEED]),) if SEED in os.environ else seeds:
         report = play(seed)
         if report.violations:
             again = play(seed, trace=True)
-            raise _failure(report, again, Path(pages)) from report.violations[0].cause
+            raise _failure(report, again, pages) from report.violations[0].cause
         total.add(report)
     if not total.operations[COMPLETED]:
         raise SimulationFailed(
             f"no client completed its workload in {total.seeds} seeds, so nothing was tested: "
             f"{dict(total.operations)}"
         )
+    return total
+
+
+def _warn_if_time_matters(machine: Callable[[], object], shortest: float) -> None:
+    """Warn the caller of `simulate` that the runs may be too short for anything to expire."""
     made = without_sessions(in_sessions(machine)())
-    if seconds is None and isinstance(made, Replicated) and made.uses_moments:
+    if isinstance(made, Replicated) and made.uses_moments:
         warnings.warn(
             f"{type(made.state).__name__} has commands that take a Moment, but the shortest run "
-            f"lasted for {total.shortest:.1f} s of virtual time: pass `seconds`, several times the "
+            f"lasted for {shortest:.1f} s of virtual time: pass `seconds`, several times the "
             f"longest time to live, or 0 if nothing expires",
-            stacklevel=2,
+            stacklevel=3,
         )
-    return total
 
 
 def _failure(report: Report, again: Report, pages: Path) -> SimulationFailed:

@@ -9,8 +9,8 @@ from attrs import define
 class Counters:
     """See `Server.counters`."""
 
-    turns: int = 0
-    """Turns of the loop. The events of one turn are handled together."""
+    steps: int = 0
+    """Calls of the core's `step`. Each call handles a batch of events."""
     messages_received: int = 0
     messages_sent: int = 0
     """Messages given to the link, which may drop them."""

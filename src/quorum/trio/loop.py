@@ -160,7 +160,7 @@ class Loop:
         self.lease_reads.reset()
         while True:
             effects = self.core.step(events, now=trio.current_time())
-            self.counters.turns += 1
+            self.counters.steps += 1
             if not effects or not (events := self._perform(effects)):
                 break
         self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline))

@@ -270,7 +270,16 @@ async def open_replica(
         session = LocalClient(server, machine, checked, random or Random(), timeout)
         for path in machine.paths:
             if isinstance(part_of(state, path), Expiring):
-                nursery.start_soon(expire_while_leading, Replica(session, path))
+                nursery.start_soon(_expire, Replica(session, path))
         if isinstance(links, TcpLinks):
             accept_clients(server, links, machine)
         yield Replica(session)
+
+
+async def _expire(part: Replica[Expiring]) -> None:
+    """Run the expiry timer of one part of the replicated object."""
+    await expire_while_leading(
+        part.server,
+        next_expiry=lambda: part.peek(lambda state: state.next_expiry()),
+        tick=lambda: part.do(Expiring.tick),
+    )

@@ -61,9 +61,9 @@ class Server:
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
         `Config.command_bytes_max`.
         """
-        return succeeded(await self.ask(command).wait())
+        return succeeded(await self.submit(command).wait())
 
-    def ask(self, command: bytes) -> Waiter:
+    def submit(self, command: bytes) -> Waiter:
         """Start a proposal and return its future, without waiting for the result."""
         waiter = self._pending.propose(command)
         self._inbox.wake()
@@ -241,7 +241,7 @@ class Server:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this server leads, as far as it knows; only `read_barrier` makes sure."""
+        """True if this server leads, as far as it knows; only `read_barrier` makes sure."""
         return self._loop.announced.role is Role.LEADER
 
     @property

@@ -36,7 +36,7 @@ Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
 """Makes one attempt to have a command applied, at the server that is believed to lead."""
 
 CLOSE_SECONDS: Final = 1.0
-"""How long the end of the block waits until the session is closed on the servers."""
+"""The timeout for closing the session on the servers when the `async with` block ends."""
 
 
 class Session:

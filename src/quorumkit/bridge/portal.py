@@ -28,7 +28,7 @@ Start: TypeAlias = Callable[[Reply[T]], object]
 """Starts a call in the trio thread without waiting. It raises, or calls the reply later."""
 
 EXIT_SECONDS: Final = 10.0
-"""How long the interpreter waits at its exit for context managers that are still open."""
+"""The time that an exiting interpreter waits for context managers that are still open."""
 
 
 class Ended(Exception):

@@ -32,8 +32,6 @@ a ``Join``
 
 from __future__ import annotations
 
-from attrs import define, field
-
 from rumor.core.anti_entropy import (
     answer_comparison,
     answer_push,
@@ -43,8 +41,8 @@ from rumor.core.anti_entropy import (
 )
 from rumor.core.effects import Completed, ResolveSeeds, SendReply
 from rumor.core.members import LIVE
-from rumor.core.messages import Address, Compare, Join, Name, Refusal, Refused, Reply
-from rumor.core.state import Due, PendingRequest, State
+from rumor.core.messages import Compare, Join, Name, Refusal, Refused, Reply
+from rumor.core.state import Contact, Due, PendingJoin, PendingRequest, PendingSeed, State
 
 PARALLEL = 8
 """Addresses of one seed, or failed members, that are tried at the same time."""
@@ -63,33 +61,6 @@ FOLLOW_UP_INTERVALS = 2
 """Gossip intervals between a successful attempt and a second exchange. The first one tells the
 members on each side that they count as dead, and the second one brings back their refutations."""
 
-Contact = tuple[Address, Name | None]
-
-
-@define
-class PendingSeed:
-    """One seed of a pending join."""
-
-    untried: list[Contact] | None = None
-    """``None`` until the seed is resolved."""
-    limit: int = PARALLEL
-    """The number of its addresses that may be tried at the same time."""
-    trying: int = 0
-    has_answered: bool = False
-
-    @property
-    def is_done(self) -> bool:
-        """True if one address has answered, or none is left."""
-        return self.has_answered or (self.untried == [] and not self.trying)
-
-
-@define
-class PendingJoin:
-    """A join that the user asked for."""
-
-    seeds: dict[int, PendingSeed] = field(factory=dict)
-    is_completed: bool = False
-
 
 def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
     """Begin a join, and remember its seeds."""
@@ -102,7 +73,7 @@ def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
     if state.has_left:
         state.effects.append(Completed(tag, 0))
         return
-    join = state.pending_joins[tag] = PendingJoin({seed: PendingSeed() for seed in seeds})
+    join = state.pending_joins[tag] = PendingJoin({seed: PendingSeed(PARALLEL) for seed in seeds})
     state.schedule.set((Due.JOIN, tag), state.now + state.config.probe_timeout)
     _complete_if_done(state, tag, join)
 

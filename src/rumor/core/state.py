@@ -45,7 +45,8 @@ from rumor.core.suspicion import Suspicion, transmit_limit
 if TYPE_CHECKING:
     from random import Random
 
-    from rumor.core.join import PendingJoin
+Contact: TypeAlias = tuple[Address, Name | None]
+"""An address to try, and the name of the member there if it is known."""
 
 
 class Due(IntEnum):
@@ -113,6 +114,31 @@ class PendingRequest:
     """The timer that started it; it starts no other request until this one has ended."""
     join: tuple[int, int] | None = None
     """The join and the seed that it belongs to."""
+
+
+@define
+class PendingSeed:
+    """One seed of a pending join."""
+
+    limit: int
+    """The number of its addresses that may be tried at the same time."""
+    untried: list[Contact] | None = None
+    """``None`` until the seed is resolved."""
+    trying: int = 0
+    has_answered: bool = False
+
+    @property
+    def is_done(self) -> bool:
+        """True if one address has answered, or none is left."""
+        return self.has_answered or (self.untried == [] and not self.trying)
+
+
+@define
+class PendingJoin:
+    """A join that the user asked for."""
+
+    seeds: dict[int, PendingSeed] = field(factory=dict)
+    is_completed: bool = False
 
 
 @define

@@ -106,7 +106,7 @@ REQUESTS: dict[str, list[r.Request[Any]]] = {
     "": [
         r.Members(), r.Lookup("sv-a"), r.Lookup("sv-ab", max_age=60), r.Services(), r.Nodes(),
         r.GossipServices(),
-        r.Nodes(after=1), r.AskedNode("node-x"), r.Checks(), r.Keys(), r.Items(), r.Sessions(),
+        r.Nodes(after=1), r.GetNode("node-x"), r.Checks(), r.Keys(), r.Items(), r.Sessions(),
         r.Keys("ka/", separator="/"), r.AskedSession(ID), r.Queries(), r.ExecuteQuery("qa"),
         r.ExecuteQuery("qa-token"), r.ExplainQuery("qa-token"), r.RunQuery(QUERY.service),
         r.Coordinates(), r.LocalServices(), r.LocalChecks(), r.Events(), r.ResolveToken(),

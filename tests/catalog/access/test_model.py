@@ -129,7 +129,7 @@ class World:
     async def state(self) -> list[object]:
         root = self.agent.with_token("root")
         await self.agent.parts.registrations.flush()
-        reads: list[Any] = [r.Items(), r.AskedNode("node-x"), r.Sessions(), r.Queries(), r.Tokens()]
+        reads: list[Any] = [r.Items(), r.GetNode("node-x"), r.Sessions(), r.Queries(), r.Tokens()]
         reads += [r.Policies(), r.Roles(), r.AskedRules(), r.LocalChecks(), r.LocalServices()]
         return [getattr(found := await root.ask(one), "value", found) for one in reads]
 

@@ -88,7 +88,7 @@ async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path,
 
 async def has_node(agent, name: str) -> bool:
     try:
-        return (await agent.ask(r.AskedNode(name, acl_token="root"))).value is not None
+        return (await agent.ask(r.GetNode(name, acl_token="root"))).value is not None
     except TokenNotFound:
         return False
 

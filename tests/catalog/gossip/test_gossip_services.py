@@ -15,7 +15,7 @@ from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, co
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests import AskedNode, Checks, Datacenters, LocalServices, Lookup, Services
+from catalog.requests import Checks, Datacenters, GetNode, LocalServices, Lookup, Services
 from tests.catalog.conftest import PATIENCE
 
 
@@ -159,7 +159,7 @@ async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
     for agent in mixed:
         await finds(agent, "stored", "spread", "second")
         assert ("a", "b") == (await agent.services())["web"]
-        assert ["second", "spread"] == ids((await agent.ask(AskedNode("x"))).value)
+        assert ["second", "spread"] == ids((await agent.ask(GetNode("x"))).value)
         assert 1 == [one.node.name for one in (await agent.ask(Checks())).value].count("x")
     assert ["second", "stored"] == ids(server.parts.replica.registry.lookup("web"))
 

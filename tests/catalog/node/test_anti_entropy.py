@@ -15,9 +15,9 @@ from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered,
 from catalog.node.anti_entropy import AntiEntropy
 from catalog.node.persistence import open_record
 from catalog.requests import (
-    AskedNode,
     Deregister,
     Drain,
+    GetNode,
     Heartbeat,
     LocalService,
     LocalServices,
@@ -54,9 +54,9 @@ class Catalog:
         if isinstance(request, Write):
             encode(request.command)  # raises if it is too large
         match request:
-            case AskedNode(name):
+            case GetNode(name):
                 self.asked += 1
-                value, index, _ = self.registry.find(AskedNode(name))
+                value, index, _ = self.registry.find(GetNode(name))
                 return Reply(value, index)
             case Write(command):
                 self.writes += 1

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
-from catalog.requests import AskedNode, Get, Keys, Lookup, Members, Reply
+from catalog.requests import Get, GetNode, Keys, Lookup, Members, Reply
 from catalog.rpc import serving
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
@@ -38,8 +38,8 @@ class Handler:
         self.asked: list[tuple[object, bool]] = []
         self.released = trio.Event()
 
-    async def __call__(self, request, direct):
-        self.asked.append((request, direct))
+    async def __call__(self, request, no_forward):
+        self.asked.append((request, no_forward))
         match request:
             case Get("slow"):
                 try:
@@ -112,7 +112,7 @@ async def test_many_calls_share_a_connection(handler, address):
         answers = {}
 
         async def ask(key: str) -> None:
-            answers[key] = await connections.call(address, Get(key), direct=True, patience=10)
+            answers[key] = await connections.call(address, Get(key), no_forward=True, patience=10)
 
         async with trio.open_nursery() as nursery:
             for number in range(50):
@@ -122,7 +122,7 @@ async def test_many_calls_share_a_connection(handler, address):
         assert NOTHING == answers.pop("none")
         assert {key: found(key) for key in answers} == answers
         assert 50 == len(answers)
-        assert {True} == {direct for _, direct in handler.asked}
+        assert {True} == {no_forward for _, no_forward in handler.asked}
         assert 1 == len(connections._open)
 
 
@@ -131,10 +131,10 @@ async def test_a_forwarded_answer_is_not_decoded(address, nursery):
     unreadable = Packed(b"of another version", Get.RESULT)
     async with open_connections(cluster="c", name="b") as connections:
 
-        async def relay(request, direct):
+        async def relay(request, no_forward):
             if request == Get("new"):
                 return unreadable
-            return await connections.fetch(address, request, direct=direct, patience=10)
+            return await connections.fetch(address, request, no_forward=no_forward, patience=10)
 
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(Serving(cluster="c", name="r").run, listener, relay)
@@ -196,16 +196,16 @@ async def test_a_broken_connection_fails_all_pending_calls(nursery):
         stream = await listener.accept()
         await listener.aclose()
         await stream.send_all(encode(Hello(1, "c", "a")))
-        while b"AskedNode" not in await stream.receive_some(65536):
+        while b"GetNode" not in await stream.receive_some(65536):
             pass
         await trio.aclose_forcefully(stream)
 
     nursery.start_soon(serve_and_break)
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(ConnectionLost, match="may have been done or not"):
-            await connections.call(address, AskedNode("x"), patience=10)
+            await connections.call(address, GetNode("x"), patience=10)
         with pytest.raises(Unreachable, match="no agent was reached"):
-            await connections.call(address, AskedNode("x"), patience=10)
+            await connections.call(address, GetNode("x"), patience=10)
 
 
 async def test_an_old_connection_is_replaced(handler, address, monkeypatch):

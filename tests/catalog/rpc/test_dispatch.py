@@ -33,7 +33,7 @@ class Way:
     def __init__(self, name: str) -> None:
         self.name = name
 
-    async def ask(self, request, *, direct=False):
+    async def ask(self, request, *, no_forward=False):
         return self.name
 
 

@@ -52,10 +52,10 @@ class Script:
     async def call(self, address, request, *, patience):
         return PeersReport(1, (Peer("b", "b:1", voter=True, leader=True),))
 
-    async def fetch(self, address, request, *, direct=False, patience):
+    async def fetch(self, address, request, *, no_forward=False, patience):
         await trio.sleep(0.001)
         assert patience > 7
-        return self._next((address, direct))
+        return self._next((address, no_forward))
 
 
 def local(replica, connections=None, founded=()) -> ServerRoute:
@@ -105,7 +105,7 @@ async def test_an_unknown_outcome_is_raised_at_once(autojump_clock):
 
 
 async def test_a_server_passes_writes_to_the_leader(autojump_clock):
-    """The request is marked as direct, and is retried later if that leader was deposed."""
+    """The request is marked as no_forward, and is retried later if that leader was deposed."""
     connections = Script(NotLeading("not me"), Unreachable("gone"), DONE)
 
     assert DONE == await local(Script(quorum.NotLeader("a")), connections).ask(WRITE)
@@ -123,9 +123,9 @@ async def test_a_direct_request_is_not_forwarded(autojump_clock):
     """Requests never travel in circles."""
     connections = Script(DONE)
     with pytest.raises(NotLeading):
-        await local(Script(quorum.NotLeader("a")), connections).ask(WRITE, direct=True)
+        await local(Script(quorum.NotLeader("a")), connections).ask(WRITE, no_forward=True)
     with pytest.raises(NotLeading):
-        await remote(connections, A).ask(WRITE, direct=True)
+        await remote(connections, A).ask(WRITE, no_forward=True)
     assert [] == connections.asked
 
 
@@ -226,7 +226,7 @@ async def test_a_request_for_another_server_is_forwarded_to_it(autojump_clock):
     assert b"part" == await route.ask(ReadSnapshot("a/0123", 0))
     assert [(A, True)] == connections.asked
     with pytest.raises(OtherServer):
-        await route.ask(ReadSnapshot("a/0123", 0), direct=True)
+        await route.ask(ReadSnapshot("a/0123", 0), no_forward=True)
     route.handlers = {ReadSnapshot: Script(OtherServer("gone")).answer}
     with pytest.raises(NoServers, match="'gone'"):
         await route.ask(ReadSnapshot("gone/0123", 0))

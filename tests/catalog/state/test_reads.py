@@ -7,11 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from catalog.requests import (
-    AskedNode,
     AskedSession,
     Checks,
     Coordinates,
     Get,
+    GetNode,
     Items,
     Keys,
     Lookup,
@@ -66,7 +66,7 @@ def full(registry: Registry, write: Write) -> Registry:
         (Keys("", separator="/"), ("a/", "b"), 11, [("prefix", "")]),
         (Get("zz"), None, 0, [("key", "zz")]),
         (Items("zz"), (), 11, [("prefix", "")]),
-        (AskedNode("zz"), None, 0, [("node", "zz")]),
+        (GetNode("zz"), None, 0, [("node", "zz")]),
         (AskedSession("zz"), None, 0, [("session", "zz")]),
         (Sessions("n2"), (), 0, [("sessions", "n2")]),
         (Checks(Status.WARNING), (), 0, [("checks", "warning")]),

@@ -11,12 +11,12 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from catalog.client.cache import Cache
 from catalog.errors import ProtocolError
 from catalog.requests import (
-    AskedNode,
     AskedQuery,
     AskedSession,
     Checks,
     Coordinates,
     Get,
+    GetNode,
     Items,
     Lookup,
     Nodes,
@@ -75,7 +75,7 @@ PREFIXES = ("", "a", "a/", "b", "zz")
 SESSIONS = ("s1", "s2", "s3")
 READS: tuple[Read[Any], ...] = (
     *(Lookup(name, healthy=False) for name in NAMES),
-    *(AskedNode(name) for name in NODES),
+    *(GetNode(name) for name in NODES),
     *(Get(key) for key in KEYS),
     *(Items(prefix) for prefix in PREFIXES),
     *(Checks(status) for status in (None, *Status)),

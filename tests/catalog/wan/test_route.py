@@ -44,8 +44,8 @@ class Script:
     def in_doubt(self, _address) -> bool:
         return False
 
-    async def fetch(self, address, request, *, direct=False, patience):
-        assert not direct
+    async def fetch(self, address, request, *, no_forward=False, patience):
+        assert not no_forward
         await trio.sleep(0.001)
         self.asked.append(address[0])
         answer = self.answers.get(address[0], "yes")

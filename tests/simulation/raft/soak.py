@@ -75,7 +75,7 @@ class Soak(trio.abc.Instrument):
         self.random = Random(seed)
         self.disks = {name: FaultyDisk() for name in MEMBERS.voters}
         self.peaks: Counter[str] = Counter()
-        self._turns: dict[str, int] = {}
+        self._core_steps: dict[str, int] = {}
 
     async def run(self, seconds: float) -> None:
         """Let things happen for so long; raise `Violation`, or the error of a server."""
@@ -128,8 +128,8 @@ class Soak(trio.abc.Instrument):
         """Check each server whose core has taken a step."""
         for name, server in self.cluster.servers.items():
             loop = server._loop
-            if self._turns.get(name) != loop.counters.turns:
-                self._turns[name] = loop.counters.turns
+            if self._core_steps.get(name) != loop.counters.steps:
+                self._core_steps[name] = loop.counters.steps
                 try:
                     self._check(name, loop)
                 except Violation as violation:

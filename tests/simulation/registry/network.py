@@ -282,7 +282,7 @@ class Connections(connections.Connections):
         return False
 
     async def fetch(
-        self, address: Address, request: Request[Any], *, direct: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
     ) -> Any:
         """See `catalog.rpc.connections.Connections.fetch`."""
 
@@ -293,7 +293,7 @@ class Connections(connections.Connections):
             if is_public(address) is not self._wan:
                 raise Unreachable("its handshake names another pool")
             try:
-                return await handler(request, direct=direct)
+                return await handler(request, no_forward=no_forward)
             except Exception as error:
                 raise raised(*fault_of(error)) from error
 

@@ -34,10 +34,10 @@ from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
 from catalog.requests import (
-    AskedNode,
     Consistency,
     Datacenters,
     ExecuteQuery,
+    GetNode,
     Lookup,
     MemberHealth,
     Members,
@@ -234,7 +234,7 @@ class Resolver:
         return self._zone.servers(servers)
 
     async def _node(self, name: str) -> NodeView | None:
-        return (await self._catalog.ask(AskedNode(name, consistency=Consistency.STALE))).value
+        return (await self._catalog.ask(GetNode(name, consistency=Consistency.STALE))).value
 
     async def _instances(self, name: str) -> tuple[Instance, ...] | None:
         request = Lookup(name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age)

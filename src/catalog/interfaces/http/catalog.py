@@ -23,7 +23,7 @@ from catalog.interfaces.http.to_json import (
     node,
     node_services,
 )
-from catalog.requests import AskedNode, Datacenters, Lookup, Nodes, Services
+from catalog.requests import Datacenters, GetNode, Lookup, Nodes, Services
 from catalog.values.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -73,7 +73,7 @@ async def register(call: Call) -> Response:
 async def _node(call: Call, fields: Fields, name: str) -> Node:
     """Return the node that the body describes, in the role that it has."""
     new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
-    known = (await call.ask(AskedNode(name))).value
+    known = (await call.ask(GetNode(name))).value
     if known is None:
         return new
     return evolve(new, role=known.node.role, id=new.id or known.node.id)
@@ -176,7 +176,7 @@ async def services_of_node(call: Call) -> Response:
 
 async def _node_with_services(call: Call, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
-    view, headers = await read(call, AskedNode(call.part("node", missing="Missing node name")))
+    view, headers = await read(call, GetNode(call.part("node", missing="Missing node name")))
     if view is None:
         return call.json(None if by_id else {"Node": None, "Services": []}, headers=headers)
     described, found = node_services(view)

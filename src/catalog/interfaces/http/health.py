@@ -18,7 +18,7 @@ from catalog.interfaces.http.to_json import (
     node_check,
     node_checks,
 )
-from catalog.requests import AskedNode, Checks
+from catalog.requests import Checks, GetNode
 from catalog.values.model import Status
 
 __all__ = ["checks", "in_state", "node", "service"]
@@ -55,7 +55,7 @@ async def node(call: Call) -> Response:
     """Return the checks on a node."""
     return await respond_list(
         call,
-        AskedNode(call.part("node", missing="Missing node name")),
+        GetNode(call.part("node", missing="Missing node name")),
         lambda view: [] if view is None else node_checks(view),
         CHECK_FIELDS,
     )

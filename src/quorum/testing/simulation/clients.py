@@ -52,7 +52,7 @@ class Session:
 
     @property
     def asking(self) -> bool:
-        """Whether the newest command has no answer yet."""
+        """True if the newest command has no answer yet."""
         return self.call is not None and self.call.outcome is Outcome.OPEN
 
 
@@ -94,7 +94,7 @@ class Call:
 
     @property
     def opening(self) -> bool:
-        """Whether it asks for a session."""
+        """True if it asks for a session."""
         return bool(self.command) and self.session is None
 
 

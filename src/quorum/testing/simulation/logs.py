@@ -112,7 +112,7 @@ class Log:
 
 @define
 class View:
-    """What the observer remembers of one server's present life."""
+    """The observer's record of one server since its last start."""
 
     log: Log
     role: Role = Role.FOLLOWER
@@ -127,7 +127,7 @@ class View:
 
 
 def is_quorum(members: Members, names: set[NodeId]) -> bool:
-    """Whether these servers are a majority; of both sets, when joint (§6). No learner counts."""
+    """Return True if these servers are a majority of voters, of both sets if joint (§6)."""
     return bool(members.voters) and all(
         sum(voter in names for voter in voters) * 2 > len(voters)
         for voters in (members.voters, members.outgoing)

@@ -68,7 +68,7 @@ class Workload:
         del machine, key
 
     def repeats(self, command: bytes, result: Any) -> bool:
-        """Whether this result shows that something was done twice."""
+        """Return True if this result shows that something was done twice."""
         del command, result
         return False
 
@@ -112,7 +112,7 @@ class ListsWorkload(Workload):
         return machine.machine.read(key)
 
     def repeats(self, command: bytes, result: Any) -> bool:
-        """Whether the list that an append returned has a value twice."""
+        """Return True if the list that an append returned has a value twice."""
         if command.startswith(MAGIC) and parse(command)[0] is not Request.COMMAND:
             return False
         return isinstance(result, tuple) and len(set(result)) < len(result)

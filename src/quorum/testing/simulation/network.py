@@ -32,7 +32,7 @@ class Network:
     _cut: set[tuple[NodeId, NodeId]] = Factory(set)
 
     def open(self, sender: NodeId, to: NodeId) -> bool:
-        """Whether the link in this direction carries anything at present."""
+        """Return True if the link in this direction carries anything at present."""
         return (sender, to) not in self._cut
 
     def copies(self, sender: NodeId, to: NodeId) -> tuple[float, ...]:

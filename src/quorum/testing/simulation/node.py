@@ -52,7 +52,7 @@ class Node:
 
     @property
     def up(self) -> bool:
-        """Whether it is running."""
+        """True if it is running."""
         return self.core is not None
 
     def local(self, now: float) -> float:

@@ -110,7 +110,7 @@ class Trace:
     """The run so far."""
 
     keep: bool = False
-    """Whether to keep records, not only to hash."""
+    """If true, records are kept as well as hashed."""
     records: list[Record] = field(factory=list)
     _hash: Any = field(factory=sha256)
     _before: dict[NodeId, Statistics] = field(factory=dict)

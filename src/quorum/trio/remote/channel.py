@@ -33,7 +33,7 @@ CONNECT_SECONDS: Final = 2.0
 """Time for a connection and its handshake, before the next server is tried."""
 
 MEMBERS_SECONDS: Final = 2.0
-"""How often a connected client asks for the members, so that it follows a cluster that moves."""
+"""The interval at which a client refreshes the member list, to follow membership changes."""
 
 _HELLO: Final = protocol.pack(0, "hello", protocol.VERSION)
 

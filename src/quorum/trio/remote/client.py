@@ -42,7 +42,7 @@ class Status:
 
 
 class _Calls:
-    """What a client shares with its parts: the connection, the session and the retry policy."""
+    """The connection, session and retry policy that a client shares with its parts."""
 
     def __init__(self, channel: Channel, root: Any, timeout: float) -> None:
         self.channel, self.root = channel, root

@@ -26,7 +26,7 @@ REQUEST_BYTES_MAX: Final = 128 << 20
 """Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
 
 TASK_BYTES: Final = 8 << 10
-"""What a request counts for in addition to its own size."""
+"""The overhead that is charged for each request in addition to its size."""
 
 
 def accept_clients(server: Server, links: TcpLinks, machine: Replicated[Any] | None = None) -> None:
