@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from attrs import Factory, define
@@ -12,6 +13,7 @@ from catalog.errors import ProtocolError
 from catalog.requests import Read
 from catalog.state.history import CHANGES_MAX, History
 from catalog.state.reads import Found, Topic, find
+from catalog.state.sharing import Sharing
 from catalog.state.snapshot import Image
 from catalog.state.tables import Tables
 from catalog.state.transactions import outcome, transact
@@ -99,14 +101,9 @@ class Registry:
             ProtocolError: as `restore`.
 
         """
-        image = Image.from_chunks(chunks)
+        image = Image.from_chunks(chunks, Sharing(self._tables.services.instance))
         tables = Tables.from_image(image)
-        applied, clock = image.applied, image.clock
-
-        def put_in_place() -> None:
-            self._put_in_place(tables, applied, clock)
-
-        return put_in_place
+        return partial(self._put_in_place, tables, image.applied, image.clock)
 
     def _clear(self) -> None:
         """Free the memory of the state, just before it is replaced."""

@@ -15,16 +15,17 @@ and the remaining lock-delays are measured by it.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import zlib
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import sha256
 from itertools import chain
 from typing import Any, Final, TypeVar
 
 import cbor2
-from attrs import define, field
 
 from catalog.errors import ProtocolError
 from catalog.requests.operator import SNAPSHOT_CHUNK_BYTES, RestoreChunk
+from catalog.state.sharing import Sharing
 from catalog.state.snapshot import (
     AccessImage,
     Image,
@@ -47,44 +48,52 @@ T = TypeVar("T", bound=Any)
 
 RESTORE_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Size of a snapshot that can be restored."""
-CHUNK_MARK: Final = b"\xffrestore/1\n"
+CHUNK_MARK: Final = b"\xffrestore/2\n"
 """The beginning of such entries. No command starts like this, because no CBOR value does."""
-GATHERING_MARK: Final = b"\xffgathering/1\n"
+GATHERING_MARK: Final = b"\xffgathering/2\n"
 """The beginning of a replica's snapshot while it collects another one."""
 LENGTH_BYTES: Final = 8
 
 
 def encode_chunk(chunk: RestoreChunk) -> bytes:
-    """Return a part of a snapshot as a log entry, which does not have the sender's token."""
+    """Return a part of a snapshot as a log entry, which does not have the sender's token.
+
+    The data is compressed, because servers keep their log in memory.
+    """
     if len(chunk.data) > SNAPSHOT_CHUNK_BYTES:
         raise ValueError(f"a piece has {SNAPSHOT_CHUNK_BYTES} bytes at most, not {len(chunk.data)}")
-    return CHUNK_MARK + dumps(replaced(chunk, acl_token="", forwarded_for=""))
+    data = zlib.compress(chunk.data, level=1)
+    return CHUNK_MARK + dumps(RestoreChunk(chunk.id, chunk.number, data, chunk.sha256))
 
 
-@define
 class Gathering:
     """The parts of a snapshot that were received.
 
     Decoding takes most of the time. So each part is decoded at once, and the last one takes little.
     """
 
-    id: str = ""
-    pieces: list[bytes] = field(factory=list)
-    size: int = 0
-    _reader: ImageReader = field(factory=ImageReader)
+    def __init__(self, id: str = "", sharing: Sharing | None = None) -> None:
+        self.id = id
+        self.pieces: list[bytes] = []
+        """The parts as they are in the log, compressed."""
+        self.size = 0
+        self._digest = sha256()
+        self._reader = ImageReader(sharing or Sharing())
 
     def add(self, piece: bytes) -> None:
         """Add the next part; raise `ProtocolError` if it does not belong to a snapshot."""
+        try:  # A longer part is cut, and then fails the checksum.
+            data = zlib.decompressobj().decompress(piece, SNAPSHOT_CHUNK_BYTES)
+        except zlib.error as error:
+            raise ProtocolError(f"a part of the snapshot is damaged: {error}") from error
         self.pieces.append(piece)
-        self.size += len(piece)
-        self._reader.feed(piece)
+        self.size += len(data)
+        self._digest.update(data)
+        self._reader.feed(data)
 
     def image(self, checksum: bytes) -> Image:
         """Return the content; raise `ProtocolError` if the snapshot is incomplete or damaged."""
-        digest = sha256()
-        for piece in self.pieces:
-            digest.update(piece)
-        if digest.digest() != checksum:
+        if self._digest.digest() != checksum:
             raise ProtocolError("the snapshot was damaged on its way")
         return self._reader.finish()
 
@@ -92,14 +101,6 @@ class Gathering:
         """Return the parts as they are stored in the replica's own snapshot."""
         body: bytes = cbor2.dumps([self.id, self.pieces])
         return GATHERING_MARK + len(body).to_bytes(LENGTH_BYTES, "big") + body
-
-    @classmethod
-    def from_pieces(cls, id: str, pieces: Iterable[bytes]) -> Gathering:
-        """Return the parts that were stored in a replica's snapshot."""
-        gathering = cls(id)
-        for piece in pieces:
-            gathering.add(piece)
-        return gathering
 
 
 class RestorableRegistry(WatchedRegistry):
@@ -159,26 +160,28 @@ class RestorableRegistry(WatchedRegistry):
         except ProtocolError:
             return _refused(index, f"entry {index} is not a chunk of a snapshot of this version")
         if chunk.number == 0:
-            gathered = Gathering(chunk.id)
+            gathered = Gathering(chunk.id, Sharing(self._tables.services.instance))
         if chunk.id != gathered.id or chunk.number != len(gathered.pieces):
             return _refused(index, f"piece {chunk.number} of {chunk.id!r} does not follow")
-        if gathered.size + len(chunk.data) > RESTORE_BYTES_MAX:
-            return _refused(index, f"the snapshot has more than {RESTORE_BYTES_MAX} bytes")
         try:
             gathered.add(chunk.data)
+            if gathered.size > RESTORE_BYTES_MAX:
+                return _refused(index, f"the snapshot has more than {RESTORE_BYTES_MAX} bytes")
             if not chunk.sha256:
                 self._gathering = gathered
                 return Applied(index)
             image = gathered.image(chunk.sha256)
         except ProtocolError:
-            return _refused(index, "it is damaged, or no snapshot of this version of the catalog")
-        image = rebased(image, self._tables.keys.image(), clock=self.clock, index=index)
+            return _refused(
+                index, "it is damaged, or not a snapshot of this version of the catalog"
+            )
         self._tables.timeline.state_replaced()  # the history is this cluster's, and continues
-        image = replaced(image, timeline=self._tables.timeline.image())
+        keys, timeline = self._tables.keys.image(), self._tables.timeline.image()
         # The parts and the old state are freed before the new state is built, to save memory. That
         # cannot fail, because everything was decoded, and no reader runs in between.
         del gathered, chunk
         self._clear()
+        image = replaced(rebased(image, keys, clock=self.clock, index=index), timeline=timeline)
         self._put_in_place(Tables.from_image(image), index, self.clock)
         log.warning("the whole registry was replaced by a snapshot, with log entry %d", index)
         return Applied(index)
@@ -186,27 +189,26 @@ class RestorableRegistry(WatchedRegistry):
 
 def _split(chunks: Iterator[bytes]) -> tuple[Gathering, Iterator[bytes]]:
     """Return the collected parts at the beginning of a snapshot, if any, and the rest of it."""
-    data = b""
-    while len(data) < len(GATHERING_MARK) + LENGTH_BYTES:
-        if (chunk := next(chunks, None)) is None:
-            break
-        data += chunk
-    if not data.startswith(GATHERING_MARK):
-        return Gathering(), chain((data,), chunks)
-    start = len(GATHERING_MARK) + LENGTH_BYTES
-    stop = start + int.from_bytes(data[len(GATHERING_MARK) : start], "big")
-    parts = [data]
-    size = len(data)
-    while size < stop and (chunk := next(chunks, None)) is not None:
-        parts.append(chunk)
-        size += len(chunk)
-    data = b"".join(parts)
-    name, pieces = cbor2.loads(data[start:stop])
-    return Gathering.from_pieces(name, pieces), chain((data[stop:],), chunks)
+    data = bytearray()
+
+    def read(start: int, length: int) -> bytes:
+        while len(data) < start + length and (chunk := next(chunks, None)) is not None:
+            data.extend(chunk)
+        return bytes(data[start : start + length])
+
+    gathering = Gathering()
+    if read(0, len(GATHERING_MARK)) == GATHERING_MARK:
+        length = int.from_bytes(read(len(GATHERING_MARK), LENGTH_BYTES), "big")
+        start = len(GATHERING_MARK) + LENGTH_BYTES
+        gathering.id, pieces = cbor2.loads(read(start, length))
+        for piece in pieces:
+            gathering.add(piece)
+        del data[: start + length]
+    return gathering, chain((bytes(data),), chunks)
 
 
 def _refused(index: int, why: str) -> Applied:
-    text = f"{why}; nothing was restored, what was gathered is dropped: begin again"
+    text = f"{why}; nothing was restored, and the received parts were dropped: begin again"
     return Applied(index, Refusal.MALFORMED, text)
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from catalog.errors import ProtocolError
+from catalog.state.sharing import Sharing
 from catalog.values.access import Policy, Role, Token
 from catalog.values.autopilot import RulesInForce
 from catalog.values.history import HistoryEvent, RecordAgent, RecordLeader
@@ -207,14 +208,14 @@ class Image:
         return b"".join(self.chunks())
 
     @classmethod
-    def from_chunks(cls, chunks: Iterable[bytes]) -> Image:
+    def from_chunks(cls, chunks: Iterable[bytes], sharing: Sharing | None = None) -> Image:
         """Read a snapshot in chunks of any size.
 
         Raises:
             ProtocolError: it is damaged, or has another format.
 
         """
-        reader = ImageReader()
+        reader = ImageReader(sharing or Sharing())
         for chunk in chunks:
             reader.feed(chunk)
         return reader.finish()
@@ -233,7 +234,8 @@ def _part(value: object, kind: Any = None) -> bytes:
 class ImageReader:
     """Reads a snapshot in chunks of any size."""
 
-    def __init__(self) -> None:
+    def __init__(self, sharing: Sharing) -> None:
+        self._sharing = sharing
         self._data = bytearray()
         self._begun = self._ended = False
         self._image: Image | None = None
@@ -300,4 +302,11 @@ class ImageReader:
         elif part[0] >> 5 == CBOR_ARRAY:
             self._entries += loads(part, tuple[KeyValue, ...], bytes_max=PART_BYTES_MAX)
         else:
-            self._nodes.append(loads(part, NodeRow, bytes_max=PART_BYTES_MAX))
+            row = loads(part, NodeRow, bytes_max=PART_BYTES_MAX)
+            instances = tuple(self._shared(row.node.name, one) for one in row.instances)
+            self._nodes.append(replaced(row, instances=instances))
+
+    def _shared(self, node: str, row: InstanceRow) -> InstanceRow:
+        service, checks = self._sharing.instance(node, row.service, row.checks)
+        share = self._sharing.value
+        return InstanceRow(service, checks, share(row.create_index), share(row.modify_index))

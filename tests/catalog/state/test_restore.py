@@ -14,7 +14,7 @@ from catalog.errors import ProtocolError
 from catalog.requests import Checks, Get, Keys, Lookup, Nodes, Services
 from catalog.requests.operator import SNAPSHOT_CHUNK_BYTES, RestoreChunk
 from catalog.state import restore as restoring
-from catalog.state.restore import RestorableRegistry, encode_chunk
+from catalog.state.restore import CHUNK_MARK, RestorableRegistry, encode_chunk
 from catalog.state.snapshot import Image
 from catalog.values.commands import (
     Acquire,
@@ -26,9 +26,9 @@ from catalog.values.commands import (
     RegisterService,
     Release,
 )
-from catalog.values.model import Node, Service, Session
+from catalog.values.model import Node, Service, Session, TtlCheck
 from catalog.values.results import Refusal
-from catalog.values.wire import encode
+from catalog.values.wire import dumps, encode
 from quorum.core.messages import Entries
 
 NODE = Node("n1", "10.0.0.1")
@@ -244,3 +244,38 @@ def test_a_damaged_snapshot_is_refused(new):
     """As every registry does."""
     with pytest.raises(ProtocolError):
         new.restore(b"x")
+
+
+def test_a_restored_state_shares_equal_values(old, new):
+    """It shares them with the state that it replaces, and among its instances."""
+    api = Service("api", tags=("v1",), meta={"a": "b"}, checks=(TtlCheck(9.0),))
+    written(old, *(RegisterService("n1", evolve(api, id=name)) for name in "xy"))
+    before, snapshot = old.lookup("api", healthy=False).instances[0], old.to_bytes()
+
+    old.restore(snapshot)
+    for registry in (old, new):
+        written(registry, *pieces(snapshot))
+
+    after = old.lookup("api", healthy=False).instances[0]
+    assert before.service is after.service
+    assert before.checks is after.checks
+    x, y = (one.service for one in new.lookup("api", healthy=False).instances)
+    assert all(getattr(x, name) is getattr(y, name) for name in ("tags", "meta", "checks"))
+
+
+def test_the_replaced_state_does_not_affect_the_restored_one(old, new):
+    """Values that differ only in their indexes are not shared."""
+    for registry in (old, new):
+        written(registry, RegisterService("n1", Service("api", checks=(TtlCheck(9.0),))))
+    new.restore(old.to_bytes())
+
+    assert old.to_bytes() == new.to_bytes()
+
+
+def test_chunks_are_compressed_in_the_log(new):
+    """A chunk that cannot be decompressed is refused."""
+    chunk = RestoreChunk("r1", 0, bytes(SNAPSHOT_CHUNK_BYTES))
+    assert len(encode_chunk(chunk)) < SNAPSHOT_CHUNK_BYTES // 10
+
+    (answer,) = new.apply(Entries(4, (1,), (0,), bytes(1), (CHUNK_MARK + dumps(chunk),)))
+    assert Refusal.MALFORMED is answer.refusal
