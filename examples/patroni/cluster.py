@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
+from datetime import datetime
 from itertools import count, pairwise
 from pathlib import Path
 from threading import Event, Thread
@@ -119,6 +120,15 @@ class Machine:
     def wait_down(self) -> None:
         """Wait until the killed processes are gone. PostgreSQL does not start before that."""
         psutil.wait_procs(self._killed, timeout=10)
+
+    def store_seconds(self) -> float:
+        """Return how long Patroni's last start took to load its store and to get an answer."""
+        lines = self.log.read_text().splitlines()[::-1]
+        before, after = (
+            datetime.fromisoformat(next(line for line in lines if text in line)[:23])
+            for text in ("Patroni global thread_pool_size", "REST API thread_pool_size")
+        )
+        return (after - before).total_seconds()
 
     def ask(self, path: str) -> dict[str, Any]:
         """Return the answer of Patroni's REST API; empty unless its status is 200."""

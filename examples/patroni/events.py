@@ -130,7 +130,8 @@ def compare(clusters: list[Cluster], runs: int) -> None:
     memory = {process: process.memory_info().rss / 1e6 for process in processes}
     for cluster in clusters:
         for what, found in (("idle CPU, %", cpu), ("memory, MB", memory)):
-            for role, machines in (("Patroni", cluster.databases), ("witness", [cluster.witness])):
+            roles = {"Patroni": cluster.databases, "witness": [cluster.witness]}
+            for role, machines in (roles | {"mean of all": cluster.machines}).items():
                 figure = mean(found[machine.process] for machine in machines)
                 figures[f"{role}: {what}"][cluster.store].append(figure)
         cluster.start_writing()
@@ -138,6 +139,9 @@ def compare(clusters: list[Cluster], runs: int) -> None:
         figures["failover, s"][cluster.store].append(play(cluster, leader_killed))
         play(cluster, all_killed)
         figures["restart of all, s"][cluster.store].append(cluster.restart_seconds())
+        waits = [machine.store_seconds() for machine in (cluster.primary, cluster.standby)]
+        figures["of that, the primary's store, s"][cluster.store].append(waits[0])
+        figures["the standby's store, s"][cluster.store].append(waits[1])
     rows = [
         {"figure": what, "ratio": median(found["quorum"]) / median(found["pysyncobj"])}
         | {store: spread(samples) for store, samples in found.items()}

@@ -170,6 +170,15 @@ class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
+    def block(
+        self,
+        manager: Callable[Concatenate[quorum.Client, P], AbstractAsyncContextManager[T]],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> AbstractAsyncContextManager[T]:
+        """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
+        return self.callers.enter(manager(self.inner, *args, **kwargs))
+
     status = awaited(quorum.Client.status, writes=False)
     add_member = awaited(quorum.Client.add_member)
     remove_member = awaited(quorum.Client.remove_member)

@@ -168,6 +168,15 @@ class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
         """See `quorum.Client.part`."""
         return Client(self.callers, self.inner.part(choose))
 
+    def block(
+        self,
+        manager: Callable[Concatenate[quorum.Client, P], AbstractAsyncContextManager[T]],
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> AbstractContextManager[T]:
+        """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
+        return self.callers.enter(manager(self.inner, *args, **kwargs))
+
     status = blocking(quorum.Client.status, writes=False)
     add_member = blocking(quorum.Client.add_member)
     remove_member = blocking(quorum.Client.remove_member)

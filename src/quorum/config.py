@@ -31,6 +31,9 @@ class Config:
         priority: above 0, at most 1. A server with priority 0.5 waits twice as long before an
             election, so that others are preferred. This is the one setting that may differ between
             the servers.
+        campaign_at_start: a server asks for pre-votes as soon as it starts, so that a cluster that
+            restarts does not wait for an election timeout. Servers that have a leader refuse.
+            Needs `pre_vote`, and excludes `lease_drift`.
         lease_drift: enables reads under a lease (thesis, 6.4.1), which need no messages. The value
             is the largest difference between the speeds of two servers' clocks, as a fraction; 0.1
             is generous. None disables leases. Reads are linearizable only while this bound holds:
@@ -72,6 +75,7 @@ class Config:
     pre_vote: bool = True
     check_quorum: bool = True
     priority: float = 1.0
+    campaign_at_start: bool = False
     lease_drift: float | None = None
     forward: bool = False
     disk_grace: float = 2.0
@@ -103,6 +107,8 @@ class Config:
             raise ConfigError(f"priority is {self.priority}, must be above 0 and at most 1")
         if self.lease_drift is not None and (self.lease_drift < 0 or not self.check_quorum):
             raise ConfigError("lease_drift must not be negative, and needs check_quorum")
+        if self.campaign_at_start and (not self.pre_vote or self.lease_drift is not None):
+            raise ConfigError("campaign_at_start needs pre_vote, and excludes lease_drift")
         if self.commit_delay < 0:
             raise ConfigError(f"commit_delay is {self.commit_delay} s, must not be negative")
         if self.disk_grace < self.election_timeout:

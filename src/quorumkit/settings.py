@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tomllib
 from collections.abc import Container
 from pathlib import Path
 from typing import Any
@@ -53,6 +52,8 @@ def make(kind: Any, table: object, where: str, *, error: type[Exception]) -> Any
 
 
 def _read_file(path: Path, table: str | None, error: type[Exception]) -> dict[str, Any]:
+    import tomllib  # noqa: PLC0415 - programs that only call `make` do not load it
+
     try:
         found: Any = tomllib.loads(path.read_text(encoding="utf-8"))
     except OSError as cause:
@@ -79,6 +80,8 @@ def _read_environment(prefix: str, tables: Container[str]) -> dict[str, Any]:
 
 def _value(text: str) -> Any:
     """Parse a string as a number or a boolean if possible; otherwise return it unchanged."""
+    import tomllib  # noqa: PLC0415 - as above
+
     try:
         return tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:

@@ -103,6 +103,20 @@ def test_the_command_installs_the_module_and_checks_the_witness_file(tmp_path, m
     assert "must contain `scope`" in capsys.readouterr().err
 
 
+def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys):
+    """Patroni's own validator raises KeyError for a store that it does not ship with."""
+    path = tmp_path / "patroni.yml"
+    witness = "scope: s\nname: a\nquorum: {directory: raft, members: {a: '127.0.0.1:1'}}\n"
+    for text, error in (
+        (witness, ""),
+        (witness.replace("directory", "folder"), "no setting 'folder'"),
+        (witness + "postgresql: {use_pg_rewind: true}", "postgresql.data_dir"),
+    ):
+        path.write_text(text)
+        assert cli.main(["validate", str(path)]) == bool(error)
+        assert error in capsys.readouterr().err
+
+
 def test_a_node_is_added_over_tls(start, tmp_path):
     """It keeps the bootstrap members in its configuration, as docs/patroni.md says."""
     issuer, address = Issuer(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"

@@ -9,26 +9,6 @@ app.prices)`. Every command is applied exactly once. The annotation gives the ty
 values, as in `Dict[str, Job]`.
 """
 
-from quorum.batteries.containers import Counter, Dict, Queue, Set, wait_item
-from quorum.batteries.leases import Change, Changes, ChangesLost, Lease, Leases
-from quorum.batteries.lock import LeaseLost, Lock, Locks, hold, lead
-from quorum.batteries.value import Value
+from quorumkit.lazy import lazy_names
 
-__all__ = [
-    "Change",
-    "Changes",
-    "ChangesLost",
-    "Counter",
-    "Dict",
-    "Lease",
-    "LeaseLost",
-    "Leases",
-    "Lock",
-    "Locks",
-    "Queue",
-    "Set",
-    "Value",
-    "hold",
-    "lead",
-    "wait_item",
-]
+__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -20,6 +20,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from attrs import define, evolve, field, frozen
 
 from quorum import NOW, Expiring, Moment, QuorumError, command
+from quorum.machine.simple_types import record
 
 V = TypeVar("V")
 
@@ -31,6 +32,7 @@ class ChangesLost(QuorumError):
     """A watcher is too far behind. Read the keys again, and watch from that revision."""
 
 
+@record
 @frozen
 class Lease(Generic[V]):
     """The record that is stored under a key."""
@@ -42,6 +44,7 @@ class Lease(Generic[V]):
     """Cluster time in seconds; None: never."""
 
 
+@record
 @frozen
 class Change(Generic[V]):
     """One change of a key. A renewal is not a change."""
@@ -53,6 +56,7 @@ class Change(Generic[V]):
     """The new value, or the last one of a key that is gone."""
 
 
+@record
 @define(slots=False)
 class Leases(Expiring, Generic[V]):
     """A map from text keys to values that may expire.

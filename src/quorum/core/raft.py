@@ -128,6 +128,8 @@ class Raft:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
+        if config.campaign_at_start:  # after a twentieth of the timeout, so that ties are rare
+            state.election_deadline = now + (state.election_deadline - now) / 20
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
         """Handle these events and all expired timers, and return the effects to perform."""

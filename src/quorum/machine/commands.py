@@ -21,7 +21,6 @@ from typing import (
     ParamSpec,
     TypeAlias,
     TypeVar,
-    get_origin,
     get_type_hints,
     overload,
 )
@@ -33,6 +32,7 @@ from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.conversion import TYPES_ADVICE, Form
 from quorum.machine.object_graph import difference
+from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import WithoutResult
 
 P = ParamSpec("P")
@@ -104,7 +104,7 @@ class Command:
                 "import them outside `if TYPE_CHECKING`, and define them at the top of their "
                 "module"
             ) from None
-        return {name: _filled(kind, self._held) for name, kind in hints.items()}
+        return {name: filled(kind, self._held) for name, kind in hints.items()}
 
     @cached_property
     def moment(self) -> str | None:
@@ -206,16 +206,6 @@ class Command:
             kind = type(result).__name__
             text = f"{self} was applied, but its result, of type {kind}, cannot be serialized"
             return WithoutResult(text)
-
-
-def _filled(kind: Any, held: Mapping[Any, Any]) -> Any:
-    """Return the annotation with its known type variables substituted."""
-    if isinstance(kind, TypeVar):
-        return held.get(kind, kind)
-    variables = getattr(kind, "__parameters__", ())
-    if get_origin(kind) is None or not variables:
-        return kind
-    return kind[tuple(held.get(each, each) for each in variables)]
 
 
 def _too_new(what: str, since: int, version: int) -> str:

@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
 import cbor2
 
@@ -15,6 +15,7 @@ from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.child_process import chunks_from_child
 from quorum.machine.conversion import Form
 from quorum.machine.object_graph import difference, field_names, has_more_values
+from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import SnapshotData
 
 STATE_DEPTH_MAX: Final = 200
@@ -31,11 +32,13 @@ class ObjectSnapshots:
         """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
         self._name = type(state).__name__
         self._fields: dict[str, Form] = {}
+        variables = getattr(type(state), "__parameters__", ())
+        held = dict(zip(variables, get_args(annotation), strict=False))
         place = ""
         try:
             for name, hint in field_types(state).items():
                 place = f"its field `{name}`: "
-                self._fields[name] = Form(hint)
+                self._fields[name] = Form(filled(hint, held))
             place = ""
             self._form = Form(annotation)
             self._verified(state)

@@ -1,4 +1,4 @@
-"""Install the `quorum` store into Patroni, or run a witness: a Raft voter without PostgreSQL."""
+"""Install the `quorum` store into Patroni, validate a configuration, or run a witness."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     commands.add_parser("install", help="add the module patroni.dcs.quorum to Patroni")
     witness = commands.add_parser("witness", help="run a witness until SIGTERM or SIGINT")
     witness.add_argument("file", type=Path, help="YAML with `scope`, `name` and `quorum`")
+    validate = commands.add_parser("validate", help="replaces `patroni --validate-config -i`")
+    validate.add_argument("file", type=Path, help="the configuration of Patroni or of a witness")
     options = parser.parse_args(argv)
     try:
         path = _module_path()
@@ -37,6 +39,8 @@ def main(argv: Sequence[str] | None = None) -> int:
             if not path.exists() or path.read_text() != MODULE:
                 path.write_text(MODULE)
             sys.stdout.write(f"Installed {path}\n")
+        elif options.command == "validate":
+            _validate(options.file)
         else:
             logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s: %(message)s")
             trio.run(_witness, _load(options.file))
@@ -66,6 +70,23 @@ def _load(path: Path) -> Settings:
             return server_settings(section | {"scope": scope, "name": name})
         case _:
             raise ConfigError(f"{path} must contain `scope`, `name` and the section `quorum`")
+
+
+def _validate(path: Path) -> None:
+    """Check our section, and the others with Patroni's schema, which lists only its own stores."""
+    from patroni import config, exceptions, validator  # noqa: PLC0415 - a witness needs none
+
+    def problems(found: dict[str, object]) -> list[str]:
+        return list(validator.schema(found)) if "postgresql" in found else []
+
+    _load(path)
+    rules = validator.schema.validator.items()  # the rules refer to this global object
+    validator.schema.validator = {k: v for k, v in rules if not isinstance(v, validator.Case)}
+    validator.populate_validate_params(ignore_listen_port=True)
+    try:
+        config.Config(str(path), validator=problems)
+    except exceptions.ConfigParseError as error:
+        raise ConfigError(f"{path}: {error.value}") from None
 
 
 async def _witness(settings: Settings) -> None:

@@ -8,6 +8,7 @@ primary demotes itself or enters failsafe mode. Other writes return False.
 from __future__ import annotations
 
 import json
+import linecache
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -37,6 +38,7 @@ class Quorum(dcs.AbstractDCS):  # type: ignore[misc]
         super().__init__(config, mpp)
         self._ttl = int(config.get("ttl") or 30)
         self._retry_timeout = float(config.get("retry_timeout") or 10)
+        linecache.clearcache()  # attrs leaves 0.5 MB of generated source code there
         try:
             self._store = Store(config, self._on_change)
         except (QuorumError, OSError) as error:

@@ -14,6 +14,7 @@ from quorumkit.settings import make
 RAFT: Final = {
     "heartbeat": 0.25,
     "election_timeout": 0.75,
+    "campaign_at_start": True,
     "disk_grace": 5.0,
     "snapshot_entries": 1000,
     "tail_entries": 200,

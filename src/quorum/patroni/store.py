@@ -10,7 +10,8 @@ from typing import Any, TypeVar
 
 import trio
 
-from quorum import QuorumError, Replica, Server, Unavailable, connect, open_replica
+import quorum
+from quorum import QuorumError, Replica, Server, Unavailable, open_replica
 from quorum.batteries import Change, Changes, ChangesLost, Leases
 from quorum.facades import make_error
 from quorum.patroni.settings import server_addresses, server_settings, tls_settings
@@ -50,6 +51,8 @@ class Store:
 
         async def in_time() -> T:
             with trio.move_on_after(seconds):
+                if isinstance(leases.inner, Replica):  # a retry would notice a new leader later
+                    await leases.inner.server.wait_leader()
                 return await request(leases.inner)
             text = f"no majority of the Raft servers answered within {seconds:g} s"
             if isinstance(leases.inner, Replica):
@@ -77,7 +80,7 @@ class Store:
         manager: Any
         if section.get("patronictl"):
             servers, tls = server_addresses(section), tls_settings(section)
-            manager = connect(servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS)
+            manager = quorum.connect(servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS)
         else:
             manager = self._serve()
         return open_facade(manager, Facade[ThreadCallers, Any], make_error).open()

@@ -20,6 +20,7 @@ from quorum.core.messages import (
     VoteReply,
 )
 from quorum.core.raft import Raft
+from quorum.errors import ConfigError
 
 ABC = Members(voters=("a", "b", "c"))
 
@@ -53,6 +54,16 @@ def test_a_vote_leaves_only_after_it_is_durable_and_in_one_write_with_the_term()
     assert (write.term, write.vote) == (3, "b")
     answer = voter.step([Persisted(write.ticket)], now=0.1)
     assert [Send("b", VoteReply(3, granted=True))] == sends(answer)
+
+
+def test_a_campaign_at_the_start_is_a_pre_vote():
+    """It changes no term. With leases it is refused: the server may have promised not to vote."""
+    effects = make(campaign_at_start=True).step([], now=0.05)
+
+    assert sends(effects) == [Send(name, ask(1, pre_vote=True)) for name in "bc"]
+    assert not persists(effects)
+    with pytest.raises(ConfigError, match="excludes lease_drift"):
+        make(campaign_at_start=True, lease_drift=0.1)
 
 
 def test_a_leader_whose_process_has_ended_is_not_waited_for():

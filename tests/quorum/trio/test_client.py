@@ -12,7 +12,7 @@ from attrs import define, field, frozen
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import aio, blocking, command, members
-from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue
+from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
 from quorum.machine.commands import encode
 from quorum.net import client_port
 from quorum.net.framing import frame
@@ -231,7 +231,7 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
     assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
 
 
-async def test_threads_and_asyncio_watch_a_key_expire(servers, monkeypatch):
+async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, monkeypatch):
     """The watch outlasts several polls. Neither client uses a `with` block."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 0.05)
     await servers.start("a")
@@ -240,6 +240,9 @@ async def test_threads_and_asyncio_watch_a_key_expire(servers, monkeypatch):
         client = blocking.connect(servers.at["a"]).open()
         leases = client.part(lambda app: app.leases)
         change = next(Changes(leases, after=leases.do(Leases.put, "k", "v", 0.2)))
+        lock = client.part(lambda app: app.lock)
+        with lock.block(hold):
+            assert not lock.read(Lock.is_free)
         client.close()
         return change, asyncio.run(in_asyncio())
 
@@ -247,6 +250,9 @@ async def test_threads_and_asyncio_watch_a_key_expire(servers, monkeypatch):
         client = await aio.connect(servers.at["a"]).open()
         leases = client.part(lambda app: app.leases)
         change = await anext(Changes(leases, after=await leases.do(Leases.put, "k", "v", 0.2)))
+        lock = client.part(lambda app: app.lock)
+        async with lock.block(hold):
+            assert not await lock.read(Lock.is_free)
         await client.close()
         return change
 
