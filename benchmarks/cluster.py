@@ -10,13 +10,14 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import secrets
 import shlex
 import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -204,9 +205,11 @@ async def _kill(process: trio.Process) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return distinct free ports."""
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [each.getsockname()[1] for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+    """Return distinct free ports from below the range that the system assigns to other sockets."""
+    ports: set[int] = set()
+    while len(ports) < count:
+        port = secrets.choice(range(10_000, 20_000))
+        with suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", port))
+            ports.add(port)
+    return list(ports)

@@ -12,7 +12,11 @@ import os
 from pathlib import Path
 
 import pytest
+import trio
 from hypothesis import HealthCheck, Phase, settings
+from trio.testing import MockClock
+
+from tests.clocks import holding, without_pauses
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent.parent
@@ -48,6 +52,21 @@ def pytest_configure(config: pytest.Config) -> None:
     seed = int(given or os.environ.get(SEED_VARIABLE) or seed_of_code())
     config.option.hypothesis_seed = str(seed)
     os.environ[SEED_VARIABLE] = str(seed)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Run every trio loop of this process on a clock that ignores pauses of the process."""
+    patch = pytest.MonkeyPatch()
+    patch.setattr(trio, "run", without_pauses(trio.run))
+    session.config.add_cleanup(patch.undo)
+
+
+@pytest.fixture
+def autojump_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
+    """Replace pytest-trio's virtual clock with one that waits for worker threads."""
+    clock = MockClock(autojump_threshold=0)
+    monkeypatch.setattr(trio.to_thread, "run_sync", holding(clock, trio.to_thread.run_sync))
+    return clock
 
 
 @pytest.hookimpl(optionalhook=True)

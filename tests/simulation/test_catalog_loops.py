@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 from collections import Counter
 from math import inf
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 import trio
 from attrs import define, field
 
+from benchmarks.cluster import free_ports
 from catalog import connect
 from catalog.client.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
@@ -129,12 +129,7 @@ class Servers:
 @pytest.fixture
 def servers(tmp_path: Path):
     """Not started; they end with the test."""
-    sockets = [socket.socket() for _ in NAMES]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = tuple(one.getsockname()[1] for one in sockets)
-    for one in sockets:
-        one.close()
+    ports = tuple(free_ports(len(NAMES)))
     supervisor = Supervisor.open(tmp_path / "servers")
     yield Servers(supervisor, ports)
     supervisor.close()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import signal
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 import trio
 
 import rumor
+from benchmarks.cluster import free_ports
 from catalog import connect
 from catalog.requests.agent import ChangeKeys, JoinOthers, KeyAction, Leave, Reload
 from catalog.server.reconcile import SERVERS
@@ -35,16 +35,9 @@ def start(path: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(line, stderr=subprocess.PIPE, text=True)
 
 
-def free_address() -> str:
-    """Return an address whose port is currently free."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
-
-
 async def test_services_follow_the_file(tmp_path, eventually):
     """SIGHUP or a request reloads it; restart-only settings are named, invalid ones refused."""
-    path, address = tmp_path / "agent.toml", free_address()
+    path, address = tmp_path / "agent.toml", f"127.0.0.1:{free_ports(1)[0]}"
     write(path, address, "web db")
     with start(path) as process:
         try:

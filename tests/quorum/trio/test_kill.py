@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 from collections import Counter
@@ -21,6 +20,7 @@ from typing import Any
 import trio
 from attrs import define, field
 
+from benchmarks.cluster import free_ports
 from quorum import (
     Config,
     JournalStorage,
@@ -231,23 +231,10 @@ class Run:
             await trio.sleep(0.05)
 
 
-def free_addresses(random: Random) -> dict[str, str]:
-    """Ports below those that the system gives to outgoing connections."""
-    addresses: dict[str, str] = {}
-    while len(addresses) < len(NAMES):
-        port = random.randrange(20_000, 32_000)
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        addresses[NAMES[len(addresses)]] = f"127.0.0.1:{port}"
-    return addresses
-
-
 async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[list[int]]]]:
     """Run the load and the kills, then read every list at every server."""
-    addresses = json.dumps(free_addresses(Random()))
+    ports = zip(NAMES, free_ports(len(NAMES)), strict=True)
+    addresses = json.dumps({name: f"127.0.0.1:{port}" for name, port in ports})
     nodes = {}
     for name in NAMES:
         home = directory / name

@@ -14,6 +14,7 @@ from typing import TypeAlias
 import pytest
 import trio
 
+from benchmarks.cluster import free_ports
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck, open_catalog
 from catalog.interfaces.cli import main
 from catalog.server.reconcile import SERVERS
@@ -56,11 +57,9 @@ def taken() -> Iterator[str]:
         yield f"{HOST}:{listener.getsockname()[1]}"
 
 
-def free() -> str:
+def free_address() -> str:
     """Return an address whose port is currently free."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        return f"{HOST}:{probe.getsockname()[1]}"
+    return f"{HOST}:{free_ports(1)[0]}"
 
 
 def start(*arguments: str | Path) -> subprocess.Popen[str]:
@@ -191,7 +190,7 @@ async def test_a_watcher_sees_what_comes(run: Run, agent: Agent) -> None:
 
 def test_an_unreachable_agent_is_reported_in_one_line(capsys: Capture) -> None:
     """The status is 4, and the line gives advice."""
-    address = free()
+    address = free_address()
 
     status = main(["members", "--agent", address])
 
@@ -231,7 +230,7 @@ async def test_a_directory_of_another_is_reported_in_one_line(
             async with open_catalog(config) as agent:
                 await agent.wait_leader()
                 await agent.put("k", value)
-        flags = ("--server", "--bind", free(), "--data-dir", tmp_path, "--cluster", cluster)
+        flags = ("--server", "--bind", free_address(), "--data-dir", tmp_path, "--cluster", cluster)
         status, line = await trio.to_thread.run_sync(refusal, *flags, "--name", name)
         assert status == 3
         assert line.startswith("catalog: agent: ")
@@ -240,9 +239,9 @@ async def test_a_directory_of_another_is_reported_in_one_line(
 
 def test_unreachable_join_addresses_are_reported_in_one_line() -> None:
     """The status is 3 after the timeout, and the line names the addresses."""
-    nobody = free()
+    nobody = free_address()
 
-    status, line = refusal("--bind", free(), "--join", nobody, "--join-timeout", "0.5")
+    status, line = refusal("--bind", free_address(), "--join", nobody, "--join-timeout", "0.5")
 
     assert status == 3
     assert line.startswith("catalog: agent: ")
@@ -252,7 +251,7 @@ def test_unreachable_join_addresses_are_reported_in_one_line() -> None:
 async def test_servers_that_start_together_find_each_other(tmp_path: Path, capsys: Capture) -> None:
     """Each names only the next one in a ring, so the order of starts does not matter."""
     names = ("n1", "n2", "n3")
-    ports = {name: free() for name in names}
+    ports = {name: free_address() for name in names}
     agents = [
         start(
             *("--server", "--bootstrap-expect", "3", "--name", name, "--bind", ports[name]),
@@ -279,7 +278,7 @@ async def test_servers_that_start_together_find_each_other(tmp_path: Path, capsy
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_an_agent_leaves_at_a_signal(number: signal.Signals) -> None:
     """It logs its address and its shutdown, and exits with status 0."""
-    address = free()
+    address = free_address()
     with start("--dev", "--bind", address) as process:
         try:
             assert process.stderr is not None

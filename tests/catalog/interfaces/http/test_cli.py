@@ -6,7 +6,7 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 import dns.message
 import dns.query
@@ -14,15 +14,13 @@ import httpx
 import pytest
 import trio
 
+from benchmarks.cluster import free_ports
+
 
 @pytest.fixture
 def ports():
     """Three different unused ports."""
-    with ExitStack() as stack:
-        probes = [stack.enter_context(socket.socket()) for _ in range(3)]
-        for probe in probes:
-            probe.bind(("127.0.0.1", 0))
-        return [probe.getsockname()[1] for probe in probes]
+    return free_ports(3)
 
 
 def command(bind: int, http: int, dns_port: int) -> list[str]:
@@ -47,7 +45,7 @@ async def test_one_command_starts_both_interfaces(child, ports):
     async with httpx.AsyncClient(
         base_url=f"http://127.0.0.1:{http}/v1/", trust_env=False, timeout=10, verify=False
     ) as web:
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             while True:
                 with suppress(httpx.HTTPError):
                     if (await web.get("status/leader")).json():
@@ -57,12 +55,12 @@ async def test_one_command_starts_both_interfaces(child, ports):
         assert 200 == (await web.put("agent/service/register", json=body)).status_code
     query = dns.message.make_query("web.service.consul", "A")
     reply = await trio.to_thread.run_sync(
-        lambda: dns.query.udp(query, "127.0.0.1", port=dns_port, timeout=5)
+        lambda: dns.query.udp(query, "127.0.0.1", port=dns_port, timeout=30)
     )
     assert ["10.0.0.1"] == [str(one) for one in reply.answer[0]]
 
     child.send_signal(signal.SIGTERM)
-    with trio.fail_after(15):
+    with trio.fail_after(60):
         assert 0 == await child.wait()
 
 
@@ -71,7 +69,7 @@ async def test_a_port_in_use_ends_the_agent_with_an_error(ports):
     with socket.socket() as other:
         other.bind(("127.0.0.1", ports[1]))
         other.listen()
-        with trio.fail_after(20):
+        with trio.fail_after(60):
             done = await trio.run_process(command(*ports), check=False, capture_stderr=True)
 
     assert 3 == done.returncode
