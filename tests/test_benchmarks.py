@@ -95,7 +95,7 @@ def test_the_node_program_serves_the_harness(tmp_path):
             while not leader:
                 say(cmd="role")
                 leader = hear("role")["leader"]
-            say(cmd="load", c=4, size=128, warm=0.1, secs=0.2)
+            say(cmd="load", c=4, size=128, warm=0.0, secs=1.0)
             result = hear("result")
         finally:
             process.kill()

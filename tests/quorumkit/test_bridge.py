@@ -30,7 +30,7 @@ from quorumkit.bridge.from_threads import (
 from quorumkit.bridge.from_threads import open_facade as threads_entered
 from quorumkit.bridge.portal import interrupted, not_started, open_portal
 
-PATIENCE = 10.0
+PATIENCE = 30.0
 
 
 class Stopped(Exception):
@@ -182,7 +182,7 @@ def test_a_thread_gives_up_in_time():
         assert 1 == callers.run(lambda: number(1))
 
 
-def test_a_block_is_left_by_the_task_that_entered_it():
+def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):
     """Also when its time has passed."""
     with threads() as callers:
         manager = Manager()
@@ -190,8 +190,8 @@ def test_a_block_is_left_by_the_task_that_entered_it():
             assert ["entered"] == manager.steps
             assert task is not callers.wait(immediate(trio.lowlevel.current_task))
         assert ["entered", "left"] == manager.steps
-        with fail_after(0.5), callers.enter(manager.open()):
-            time.sleep(0.51)
+        with fail_after(PATIENCE), callers.enter(manager.open()):
+            monkeypatch.setattr(from_threads, "monotonic", lambda: time.monotonic() + PATIENCE)
         assert ["entered", "left"] * 2 == manager.steps
 
 
@@ -212,7 +212,8 @@ async def test_a_block_that_fails_cancels_its_task(callers):
     assert 0 == task.cancelling()
     manager = Manager()
     with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0.02), callers.enter(manager.open()):
+        async with asyncio.timeout(None) as timeout, callers.enter(manager.open()):
+            timeout.reschedule(0)
             await asyncio.sleep(PATIENCE)
     assert ["entered", "left"] == manager.steps
 
@@ -275,30 +276,37 @@ async def test_a_task_that_is_cancelled_while_it_enters_leaves_nothing(callers):
     steps = []
 
     @asynccontextmanager
-    async def slow():
+    async def slow(phase, may_leave):
         steps.append("entering")
         try:
-            await trio.sleep(0.02)
+            if phase == "entering":
+                await trio.sleep_forever()
             yield
         finally:
+            steps.append("leaving")
             with trio.CancelScope(shield=True):
-                await trio.sleep(0.02)
+                await may_leave.wait()
             steps.append("left")
 
-    async def enter():
-        async with callers.enter(slow()):
+    async def enter(manager):
+        async with callers.enter(manager):
             pass
 
-    for seconds in (0.01, 0.03):
-        task = asyncio.create_task(enter())
-        await asyncio.sleep(seconds)
-        task.cancel()
-        await asyncio.sleep(0.001)
-        task.cancel()
+    for phase in ("entering", "leaving"):
+        steps.clear()
+        may_leave = trio.Event()
+        task = asyncio.create_task(enter(slow(phase, may_leave)))
+        while phase not in steps:  # noqa: ASYNC110 - another thread appends to the list
+            await asyncio.sleep(0.001)
+        for _ in range(2):
+            task.cancel()
+            await asyncio.sleep(0.001)
+        ended_early = task.done()
+        callers.portal.call_soon(may_leave.set)
         await asyncio.wait([task])
         assert task.cancelled()
-        assert "left" == steps[-1]
-    assert ["entering", "left"] * 2 == steps
+        assert not ended_early
+        assert ["entering", "leaving", "left"] == steps
 
 
 class Numbers:

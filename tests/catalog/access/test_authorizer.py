@@ -94,12 +94,13 @@ async def test_an_unknown_token_is_refused_even_for_lists(agent):
             await agent.ask(request)
 
 
-async def test_a_token_that_has_expired_is_unknown_at_once(agent):
-    """The leader then deletes it."""
-    token = Token(str(uuid4()), "short", expires=time.time() + 0.2)
+async def test_a_token_that_has_expired_is_unknown_at_once(agent, monkeypatch):
+    """It is refused even before the leader has deleted it."""
+    token = Token(str(uuid4()), "short", expires=time.time() + 600)
     await agent.ask(ChangeAccess(SetToken(token), acl_token=ROOT))
     await agent.ask(Keys(acl_token="short"))
-    await trio.sleep(0.25)
+    for module in ("resolver", "server"):
+        monkeypatch.setattr(f"catalog.access.{module}.time", lambda: token.expires)
 
     with pytest.raises(TokenNotFound):
         await agent.ask(Keys(acl_token="short"))

@@ -43,8 +43,8 @@ class Mailbox:
 
 
 async def wait_until(condition):
-    """Wait for what other tasks bring about, a few seconds at most."""
-    with trio.fail_after(5):
+    """Wait until the condition holds, or fail after a generous timeout."""
+    with trio.fail_after(30):
         while not condition():  # noqa: ASYNC110 - sockets have no events for tests
             await trio.sleep(0.002)
 

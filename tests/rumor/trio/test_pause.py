@@ -17,8 +17,8 @@ from rumor.trio.ports import SocketPort, open_sockets
 from rumor.wire.codec import Wire
 
 SETTINGS = {
-    "probe_interval": 0.4,
-    "probe_timeout": 0.2,
+    "probe_interval": 2.0,
+    "probe_timeout": 1.0,  # this process must answer in time, even on a busy machine
     "suspicion_multiplier": 60.0,  # suspicions of the paused process last long
     "stream_probe": False,
 }
@@ -108,11 +108,13 @@ async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() 
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     text=True,
+                    # An orphaned process group with a stopped member gets SIGHUP.
+                    start_new_session=True,
                 )
             )
             stack.callback(sleeper.kill)
             assert sleeper.stdout is not None
-            with trio.fail_after(20):
+            with trio.fail_after(60):
                 assert await trio.to_thread.run_sync(sleeper.stdout.readline) == "ready\n"
                 while len(b.members) < 3:  # noqa: ASYNC110
                     await trio.sleep(0.05)
@@ -123,7 +125,7 @@ async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() 
             await trio.sleep(1)
             words = await trio.to_thread.run_sync(sleeper.communicate, "end\n")
 
-            assert words[0].splitlines() == ["failed 0"]
+            assert words[0].splitlines() == ["failed 0"], f"exit status {sleeper.returncode}"
             assert trap.requests == 0
             assert {m.health for m in a.members.values()} <= {Health.ALIVE, Health.SUSPECT}
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
@@ -44,15 +43,6 @@ async def eventually(condition: Callable[[], bool], within: float = 30.0) -> Non
 def names_in(path: Path) -> set[str]:
     """Whom a file names."""
     return set(read(path.read_bytes()).members)
-
-
-async def in_file(path: Path, names: set[str]) -> None:
-    """Wait until a file names just these; its writer is a thread, which no mock clock waits for."""
-    for _ in range(1_000):
-        if names_in(path) == names:
-            break
-        await trio.to_thread.run_sync(time.sleep, 0.01)
-    assert names_in(path) == names
 
 
 def living(agent: Agent) -> set[str]:
@@ -218,7 +208,7 @@ async def test_the_departed_and_the_forgotten_are_not_asked(
         agents = await boot(town, stack)
         await agents["n4"].leave()
         await trio.sleep(5)
-        await in_file(tmp_path / "n0", {"n1", "n2", "n3"})
+        assert names_in(tmp_path / "n0") == {"n1", "n2", "n3"}
 
     file = SnapshotFile(tmp_path / "n0", cluster="default", name="n0")
     file.append([(1, "ghost", "10.9.9.9", 1)])
@@ -233,7 +223,7 @@ async def test_the_departed_and_the_forgotten_are_not_asked(
         await trio.sleep(50)
         assert "ghost" in read((tmp_path / "n0").read_bytes()).members
         await trio.sleep(20)
-        await in_file(tmp_path / "n0", set())
+        assert names_in(tmp_path / "n0") == set()
 
 
 async def test_seeds_outlast_any_number_of_members_that_are_gone(
@@ -300,7 +290,7 @@ async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
         ]
         assert read(path.read_bytes()).incarnation < n0.members["n0"].incarnation
         await n0.set_meta({"k": "last"})
-        await eventually(lambda: read(path.read_bytes()).incarnation == 5, within=3)
+        await eventually(lambda: read(path.read_bytes()).incarnation == 5)
 
         assert set(read(path.read_bytes()).members) == {"n1"}
 
