@@ -1,4 +1,4 @@
-"""`python -m benchmarks NAME`: every benchmark by its name; its `--help` says what it takes."""
+"""`python -m benchmarks NAME` runs one benchmark; add `--help` for its options."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ BENCHMARKS = {
     "latency": "latency of one caller, compared with a bare sync and a bare round trip",
     "reads": "linearizable reads: by a round of messages, under a lease, and stale",
     "failover": "SIGKILL of the leader under load, and spurious elections",
-    "growth": "what grows with the log, the cluster, the payload and the snapshot",
+    "growth": "how costs grow with the log, the cluster, the payload and the snapshot",
     "core": "the Raft core alone: three servers in one thread, no input or output",
     "wire": "messages as bytes, beside cbor2",
     "journal": "the journal, beside a bare write and sync of the same bytes",
-    "sessions": "what exactly-once costs a command",
+    "sessions": "the cost of sessions per command",
     "facades": "callers that are tasks of asyncio, or threads, beside tasks of trio",
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
-    "report": "all of the cluster's, as one page with plots",
+    "report": "all Raft cluster benchmarks, as one page with plots",
 }
 
 
 def main() -> int:
-    """Hand over to the benchmark that was named."""
+    """Run the named benchmark."""
     name = sys.argv[1] if len(sys.argv) > 1 else "compare"
     if name not in BENCHMARKS:
         print("python -m benchmarks [NAME] [--quick] [--json] [--help]\n")

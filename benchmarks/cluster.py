@@ -1,4 +1,4 @@
-"""Three node programs on loopback, driven by JSON lines: how every cluster here is measured.
+"""The harness for all cluster benchmarks: node programs on loopback, driven by JSON lines.
 
 A node program takes `--id I --peers host:port,... --dir D` and answers commands as
 `benchmarks/node.py` does; so any implementation, in any language, can be measured against ours, in
@@ -26,12 +26,12 @@ from attrs import define, field, frozen
 
 HERE = Path(__file__).parent
 READY_SECONDS_MAX = 30.0
-"""A cluster that has no leader by then does not work."""
+"""The timeout for a cluster's first election."""
 
 
 @frozen
 class Program:
-    """How one kind of node is started."""
+    """The command that starts one kind of node."""
 
     name: str
     argv: tuple[str, ...]
@@ -94,7 +94,7 @@ class Node:
         await self.process.stdin.send_all(json.dumps(command).encode() + b"\n")
 
     async def hear(self, *events: str) -> dict[str, Any]:
-        """Return the next message that is one of these, and drop what comes before it."""
+        """Return the next message of one of these kinds, and skip all others."""
         assert self.process.stdout is not None
         while True:
             while b"\n" in self._pending:
@@ -112,7 +112,7 @@ class Node:
         self._pending = b""
 
     def cpu(self) -> float:
-        """Seconds of processor time that it has used, in its own code and the kernel's."""
+        """Return the node's user and system CPU time in seconds."""
         ticks = 0
         for pid in self.pids:
             fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -139,7 +139,7 @@ class Cluster:
             await trio.sleep(0.05)
 
     async def restart(self, node: Node) -> None:
-        """Start a node again that was killed, in its old directory."""
+        """Restart a killed node in its old directory."""
         node.process = await self._nursery.start(run_node, node.argv)
         node.drop()
         await node.get_ready()
@@ -150,7 +150,7 @@ class Cluster:
         return int((await node.hear("role"))["applied"])
 
     async def measure(self, command: str, **arguments: object) -> dict[str, Any]:
-        """Run a closed loop at the leader; the result, with the processors' time of all nodes."""
+        """Run a closed loop at the leader; return its result with the CPU time of all nodes."""
         await self.leader.tell(cmd=command, **arguments)
         await self.leader.hear("begin")
         before = sum(node.cpu() for node in self.nodes)

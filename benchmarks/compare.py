@@ -1,4 +1,4 @@
-"""Writes and reads per second, beside hashicorp/raft, on this machine.
+"""Writes and reads per second, compared with hashicorp/raft, on this machine.
 
     benchmarks/peers/build hashicorp && python -m benchmarks
 

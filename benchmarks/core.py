@@ -7,11 +7,11 @@ have applied it; disks answer at once, messages are handed over as values. Logs 
 production. The reference is batch 1 in the same run, which shows the gain from batching.
 
 With `--features` the reference is the same group with all optional features disabled and no limit
-ever met, in turns of a fraction of a second. It is compared with: everything on; the machine within
-`Sessions` as well, used by no command; and every command in a session, which is work for the
-machine, three of them here, and not for the core.
+ever reached. It alternates with three variants: all features enabled; the same with an unused
+`Sessions` wrapper; and every command in a session. Sessions add work to the three state machines,
+not to the core.
 
-Seconds are of processor time, so that what else runs on the machine matters less.
+Times are CPU times, so that other load on the machine matters less.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from quorum.machine.state_machine import StateMachine
 BATCHES = (1, 16, 100, 512)
 COMMAND = bytes(128)
 CLIENTS = 100
-"""Sessions that commands take turns in."""
+"""The number of sessions over which the commands are spread."""
 
 TURN = 1e-4
 """Seconds of the group's own time that a proposal takes."""
@@ -69,18 +69,18 @@ OFF = evolve(
 
 
 class Null:
-    """A machine that does nothing, in no time."""
+    """A state machine that does nothing."""
 
     def apply(self, entries: Entries) -> list[None]:
-        """Have no result."""
+        """Return None for each command."""
         return [None] * len(entries)
 
     def snapshot(self) -> bytes:
-        """Have no state."""
+        """Return an empty snapshot."""
         return b""
 
     def restore(self, snapshot: bytes) -> None:
-        """Have no state."""
+        """Ignore the snapshot."""
 
 
 class Group:
@@ -127,7 +127,7 @@ class Group:
             inbox = following
 
     def propose(self, commands: tuple[bytes, ...]) -> None:
-        """One batch, through to all three machines."""
+        """Propose one batch, and run until it is replicated."""
         self.tag += 1
         self.now += TURN
         self.run({self.leader: [Proposed(self.tag, commands)]})
@@ -140,14 +140,14 @@ class Group:
 
 
 def plain(batch: int) -> Iterator[tuple[bytes, ...]]:
-    """The same batch again and again."""
+    """Repeat the same batch without sessions."""
     commands = (COMMAND,) * batch
     while True:
         yield commands
 
 
 def in_sessions(batch: int) -> Iterator[tuple[bytes, ...]]:
-    """Every command in a session, with a number of its own; first the sessions are opened.
+    """Open the sessions, then give each command a session and a sequence number.
 
     Their ids are the indices of these entries, and the first entry of the log is the no-op.
     """
@@ -163,7 +163,7 @@ def in_sessions(batch: int) -> Iterator[tuple[bytes, ...]]:
 
 
 class Load:
-    """A group under load, measured a while at a time."""
+    """A group under load, which is measured in short periods."""
 
     def __init__(self, group: Group, batches: Iterator[tuple[bytes, ...]], batch: int) -> None:
         self.group, self.batches, self.batch = group, batches, batch
@@ -171,7 +171,7 @@ class Load:
             group.propose(next(batches))
 
     def rate(self, seconds: float) -> float:
-        """Commands per second, committed and applied by all."""
+        """Return the commands per second that all three servers commit and apply."""
         done, spent = 0, 0.0
         while spent < seconds:
             commands = [next(self.batches) for _ in range(20)]  # what clients do is not counted
@@ -187,7 +187,7 @@ class Load:
 
 
 def bytes_per_entry(entries: int) -> float:
-    """Memory that one entry of 128 bytes costs one server, its payload included."""
+    """Return a server's memory use per entry of 128 bytes, including the payload."""
     group = Group(Config(snapshot_entries=10 * entries))
     tracemalloc.start()
     before, _ = tracemalloc.get_traced_memory()
@@ -201,7 +201,7 @@ def bytes_per_entry(entries: int) -> float:
 
 
 def by_batch(*, quick: bool) -> tuple[list[dict[str, float]], float]:
-    """The table of batch sizes, and the bytes that an entry takes."""
+    """Measure the rate for each batch size, and the memory per entry."""
     seconds, runs = (0.1, 1) if quick else (1.0, 3)
     samples: dict[int, list[float]] = {batch: [] for batch in BATCHES}
     for _ in range(runs):
@@ -216,7 +216,7 @@ def by_batch(*, quick: bool) -> tuple[list[dict[str, float]], float]:
 
 
 def by_feature(*, quick: bool) -> list[dict[str, Any]]:
-    """Commands per second with everything off, everything on, and every command in a session."""
+    """Measure the rate with all features off, with all on, and with sessions."""
     seconds, turns = (0.02, 1) if quick else (0.2, 15)
     rows = []
     for batch in BATCHES:

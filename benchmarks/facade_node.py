@@ -43,7 +43,7 @@ def settings(options: argparse.Namespace) -> dict[str, Any]:
 
 
 def measure(load: Load, *, warm: float, secs: float) -> None:
-    """Warm up, measure, report, while others are the callers."""
+    """Warm up, measure and report, while the callers run elsewhere."""
     time.sleep(warm)
     say(ev="begin")
     load.recording, begun = True, time.perf_counter()
@@ -54,7 +54,7 @@ def measure(load: Load, *, warm: float, secs: float) -> None:
 
 
 async def serve_asyncio(options: argparse.Namespace) -> None:
-    """Serve, with tasks for callers: they go on until the process is killed."""
+    """Run the server with asyncio tasks as callers, until the process is killed."""
     async with aio.open_server(**settings(options)) as server:
         gc.collect()
         gc.freeze()
@@ -71,7 +71,7 @@ async def serve_asyncio(options: argparse.Namespace) -> None:
 
 
 def serve_threads(options: argparse.Namespace) -> None:
-    """Serve, with threads for callers: they go on until the process is killed."""
+    """Run the server with threads as callers, until the process is killed."""
     with blocking.open_server(**settings(options)) as server:
         gc.collect()
         gc.freeze()
@@ -97,7 +97,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("by", choices=["aio", "blocking"], help="what the callers are")
     parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma between")
+    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
     parser.add_argument("--dir", required=True, help="where the journal goes")
     options = parser.parse_args()
     if options.by == "aio":

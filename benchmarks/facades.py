@@ -71,7 +71,7 @@ def turns_of_threads(callers: int, seconds: float) -> float:
 
 
 async def measure(options: argparse.Namespace) -> dict[tuple[Any, ...], list[dict[str, Any]]]:
-    """Every number of callers, every run, the three in turn."""
+    """Measure the three kinds of callers alternately, for each number of callers."""
     samples: defaultdict[tuple[Any, ...], list[dict[str, Any]]] = defaultdict(list)
     progress = Progress(len(options.callers) * options.runs * len(PROGRAMS))
     warm = min(1.0, options.seconds)

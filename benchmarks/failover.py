@@ -49,7 +49,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 async def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
-    """The trials, the programs in turn; then full load on ours."""
+    """Run the trials, alternating between the programs, then put ours under full load."""
     programs = [OURS, *options.against]
     taken: dict[str, list[float]] = {program.name: [] for program in programs}
     progress = Progress(options.trials * len(programs) + 1)
@@ -121,7 +121,7 @@ async def term(cluster: Cluster) -> int:
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Median and worst."""
+    """Plot the median and the worst time."""
     groups = {row["program"]: {"median": row["median"], "worst": row["worst"]} for row in rows}
     bars(path, groups, title="SIGKILL of the leader to the next acknowledged write", axis="s")
 

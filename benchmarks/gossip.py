@@ -47,7 +47,11 @@ class Host:
 
     def __init__(self, command: list[str], heard: Callable[[dict[str, Any]], None]) -> None:
         self.process = subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            start_new_session=True,  # SIGSTOP in an orphaned process group can cause SIGHUP
         )
         self._heard = heard
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -59,18 +63,18 @@ class Host:
             self._heard(json.loads(line))
 
     def order(self, **words: Any) -> None:
-        """Send one order."""
+        """Send one command."""
         assert self.process.stdin is not None
         self.process.stdin.write(json.dumps(words) + "\n")
         self.process.stdin.flush()
 
     def cpu(self) -> float:
-        """Seconds of CPU so far."""
+        """Return the CPU seconds used so far."""
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def end(self) -> None:
-        """Kill the process, stopped or not, and read what it has said."""
+        """Kill the process, even if it is stopped, and read its remaining output."""
         self.process.kill()
         self.process.wait()
         self._reader.join()
@@ -80,7 +84,7 @@ class Host:
                     pipe.close()
 
 
-class Town:
+class Cluster:
     """All processes of one library, and their output."""
 
     def __init__(self, command: list[str]) -> None:
@@ -92,7 +96,7 @@ class Town:
         self.news = threading.Condition()
 
     def hear(self, words: dict[str, Any]) -> None:
-        """Take a line of a process."""
+        """Record one line of a process's output."""
         with self.news:
             self.said.append(words)
             self.news.notify_all()
@@ -104,7 +108,7 @@ class Town:
         return host
 
     def until(self, found: Callable[[], Any], timeout: float = TIMEOUT) -> Any:
-        """Wait until `found` gives something, or for so long."""
+        """Wait until `found` returns a result, or until the timeout."""
         with self.news:
             self.news.wait_for(found, timeout)
             return found()
@@ -124,7 +128,7 @@ class Town:
         return result
 
     def start(self, name: str, host: Host) -> float:
-        """Run an agent there; return when it began."""
+        """Start an agent in a process, and return its start time."""
         since = len(self.said)
         others = list(self.addresses.values())
         seeds = [random.choice(others)] if others else []
@@ -134,14 +138,14 @@ class Town:
         return float(started["t"])
 
     def forget(self, name: str) -> Host:
-        """Count an agent no more; its process is returned."""
+        """Stop tracking an agent, and return its process."""
         del self.addresses[name]
         return self.home.pop(name)
 
     def spread(
         self, ev: str, about: str, began: float, since: int, among: list[str]
     ) -> dict[str, float | int | None]:
-        """Wait until all of these have said so; return by when half and all had."""
+        """Wait for these agents to report an event; return when half and when all had done so."""
         wanted = set(among)
 
         def times() -> dict[str, float]:
@@ -170,13 +174,13 @@ class Town:
 
 
 @contextmanager
-def running(command: list[str]) -> Iterator[Town]:
-    """Let no process outlive the measurement."""
-    town = Town(command)
+def running(command: list[str]) -> Iterator[Cluster]:
+    """Kill all processes when the measurement ends."""
+    cluster = Cluster(command)
     try:
-        yield town
+        yield cluster
     finally:
-        for host in town.hosts:
+        for host in cluster.hosts:
             if host.process.poll() is None:
                 host.end()
 
@@ -192,56 +196,56 @@ def loopback() -> tuple[int, int]:
 
 
 def measure(command: list[str], arguments: argparse.Namespace) -> dict[str, list[Any]]:
-    """Measure one library: name of each row, and its values."""
+    """Measure one library, and return the values by row name."""
     rows: dict[str, list[Any]] = {}
     names = [f"n{i}" for i in range(arguments.agents)]
-    with running(command) as town:
+    with running(command) as cluster:
         began = time.monotonic()
         for i, name in enumerate(names):
-            town.start(name, town.hosts[-1] if i % CROWD else town.host())
-        rows["boot, all know all, s"] = [boot(town, names, began)]
+            cluster.start(name, cluster.hosts[-1] if i % CROWD else cluster.host())
+        rows["boot, all know all, s"] = [boot(cluster, names, began)]
         time.sleep(arguments.settle)
-        rows |= rest(town, names, arguments.rest)
+        rows |= rest(cluster, names, arguments.rest)
         for number in range(arguments.rounds):
             if number:
                 time.sleep(arguments.settle)  # what was paused and ended is forgotten by then
-            for row, value in trial(town, names, number, arguments.pause).items():
+            for row, value in trial(cluster, names, number, arguments.pause).items():
                 rows.setdefault(row, []).append(value)
     return rows
 
 
-def boot(town: Town, names: list[str], began: float) -> float | None:
-    """Wait until all know all."""
+def boot(cluster: Cluster, names: list[str], began: float) -> float | None:
+    """Wait until every agent knows all the others."""
 
     def latest() -> float | None:
-        known = {(s["at"], s["about"]): s["t"] for s in town.said if s["ev"] == "joined"}
+        known = {(s["at"], s["about"]): s["t"] for s in cluster.said if s["ev"] == "joined"}
         pairs = [known.get((at, about)) for at in names for about in names if at != about]
         return None if None in pairs else max(t for t in pairs if t is not None) - began
 
-    result: float | None = town.until(latest)
+    result: float | None = cluster.until(latest)
     return result
 
 
-def rest(town: Town, names: list[str], seconds: float) -> dict[str, list[Any]]:
-    """Watch the cluster while nothing happens."""
-    since = len(town.said)
-    cpu = sum(host.cpu() for host in town.hosts)
+def rest(cluster: Cluster, names: list[str], seconds: float) -> dict[str, list[Any]]:
+    """Measure an idle cluster."""
+    since = len(cluster.said)
+    cpu = sum(host.cpu() for host in cluster.hosts)
     packets, octets = loopback()
     began = time.monotonic()
     time.sleep(seconds)
     agent_seconds = (time.monotonic() - began) * len(names)
     packets_after, octets_after = loopback()
     payload = octets_after - octets - HEADER_BYTES * (packets_after - packets)
-    used = sum(host.cpu() for host in town.hosts) - cpu
+    used = sum(host.cpu() for host in cluster.hosts) - cpu
     return {
         "at rest, packets /s/agent": [(packets_after - packets) / agent_seconds],
         "at rest, payload bytes /s/agent": [payload / agent_seconds],
         "at rest, % of a core/agent": [100 * used / agent_seconds],
-        "at rest, accusations": [town.accusations(since)],
+        "at rest, accusations": [cluster.accusations(since)],
     }
 
 
-def trial(town: Town, names: list[str], number: int, pause: float) -> dict[str, Any]:
+def trial(cluster: Cluster, names: list[str], number: int, pause: float) -> dict[str, Any]:
     """Measure a join, a crash, a leave, a pause and a user event."""
     row: dict[str, Any] = {}
 
@@ -250,40 +254,40 @@ def trial(town: Town, names: list[str], number: int, pause: float) -> dict[str, 
         row[f"{what}, missed"] = spread["missed"]
 
     def join(name: str) -> None:
-        host = town.host()
-        time.sleep(0.5)  # a process is there before it is asked
-        since = len(town.said)
-        note("join", town.spread("joined", name, town.start(name, host), since, names))
+        host = cluster.host()
+        time.sleep(0.5)  # start the process in advance
+        since = len(cluster.said)
+        note("join", cluster.spread("joined", name, cluster.start(name, host), since, names))
 
     join(f"killed{number}")
-    since, payload = len(town.said), f"{number}".rjust(128, ".")
+    since, payload = len(cluster.said), f"{number}".rjust(128, ".")
     teller = random.choice(names)
-    town.home[teller].order(do="broadcast", name=teller, payload=payload)
-    began = town.one("said", since)["t"]
-    note("event", town.spread("user", payload, began, since, names))
+    cluster.home[teller].order(do="broadcast", name=teller, payload=payload)
+    began = cluster.one("said", since)["t"]
+    note("event", cluster.spread("user", payload, began, since, names))
 
-    since, began = len(town.said), time.monotonic()
-    town.forget(f"killed{number}").end()
-    note("killed, failed", town.spread("failed", f"killed{number}", began, since, names))
+    since, began = len(cluster.said), time.monotonic()
+    cluster.forget(f"killed{number}").end()
+    note("killed, failed", cluster.spread("failed", f"killed{number}", began, since, names))
 
     join(f"left{number}")
-    since = len(town.said)
-    leaver = town.forget(f"left{number}")
+    since = len(cluster.said)
+    leaver = cluster.forget(f"left{number}")
     leaver.order(do="leave", name=f"left{number}")
-    began = town.one("leaving", since)["t"]
-    note("leave", town.spread("left", f"left{number}", began, since, names))
-    row["leave, called a failure"] = town.accusations(since, about=f"left{number}")
+    began = cluster.one("leaving", since)["t"]
+    note("leave", cluster.spread("left", f"left{number}", began, since, names))
+    row["leave, called a failure"] = cluster.accusations(since, about=f"left{number}")
     leaver.end()
 
     join(f"paused{number}")
     time.sleep(min(2.0, pause))
-    since, paused = len(town.said), town.forget(f"paused{number}")
+    since, paused = len(cluster.said), cluster.forget(f"paused{number}")
     os.kill(paused.process.pid, signal.SIGSTOP)
     time.sleep(pause)
     os.kill(paused.process.pid, signal.SIGCONT)
     time.sleep(min(3.0, pause))
-    row["pause, accusations by the paused"] = town.accusations(since, at=f"paused{number}")
-    row["pause, accusations of the paused"] = town.accusations(since, about=f"paused{number}")
+    row["pause, accusations by the paused"] = cluster.accusations(since, at=f"paused{number}")
+    row["pause, accusations of the paused"] = cluster.accusations(since, about=f"paused{number}")
     paused.end()
     return row
 
@@ -320,7 +324,7 @@ def memberlist(arguments: argparse.Namespace) -> dict[str, list[Any]]:
 
 
 def table(results: dict[str, dict[str, list[Any]]]) -> str:
-    """One line a row: median [min-max] for each library that has it."""
+    """Format each row as median [min-max] for each library."""
     rows = dict.fromkeys(row for result in results.values() for row in result)
     lines = [f"{'':36}" + "".join(f"{name:>28}" for name in results)]
     for row in rows:

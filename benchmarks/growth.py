@@ -62,7 +62,7 @@ def sizes(options: argparse.Namespace, quick: list[int], usual: list[int], full:
 
 
 async def log(options: argparse.Namespace) -> Rows:
-    """Entries in the journal: what a restart takes, and the memory that they need."""
+    """Measure restart time and memory by the number of entries in the journal."""
     rows: Rows = []
     for count in sizes(options, [2_000], [10_000, 100_000, 1_000_000], 10_000_000):
         with tempfile.TemporaryDirectory() as directory:
@@ -82,7 +82,7 @@ async def log(options: argparse.Namespace) -> Rows:
 
 
 async def fill(directory: Path, count: int) -> None:
-    """A journal with so many entries."""
+    """Write a journal with this many entries."""
     storage = JournalStorage(directory, node="n", cluster="c", sync=False)
     await storage.load()
     payload = bytes(SIZE)
@@ -105,11 +105,11 @@ async def main():
     print(json.dumps({"seconds": seconds, "bytes": used, "entries": len(found.entries)}))
 trio.run(main)
 """
-"""In a process of its own, whose greatest memory tells what the log needs."""
+"""A program that loads the journal. Its peak memory shows how much the log needs."""
 
 
 async def members(options: argparse.Namespace) -> Rows:
-    """Servers in the cluster, all on this machine: more copies, more work, one rate."""
+    """Measure throughput by cluster size, with all servers on this machine."""
     rows: Rows = []
     for count in sizes(options, [3], [3, 5, 7], 9):
         async with open_cluster(OURS, nodes=count) as cluster:
@@ -126,7 +126,7 @@ async def members(options: argparse.Namespace) -> Rows:
 
 
 async def payload(options: argparse.Namespace) -> Rows:
-    """Bytes of a command, by 16 callers."""
+    """Measure throughput by command size, with 16 callers."""
     rows: Rows = []
     for size in sizes(options, [128, 4096], [128, 1024, 16_384, 131_072], 1 << 20):
         async with open_cluster(OURS) as cluster:
@@ -138,7 +138,7 @@ async def payload(options: argparse.Namespace) -> Rows:
 
 
 async def snapshot(options: argparse.Namespace) -> Rows:
-    """A state of so many MiB, dumped by every server again and again while 16 callers write."""
+    """Measure throughput by state size, while all servers take snapshots repeatedly."""
     rows: Rows = []
     for mebibytes in sizes(options, [0, 4], [0, 64, 256], 1024):
         flags = ["--state", str(mebibytes)]
@@ -183,7 +183,7 @@ async def laggard(options: argparse.Namespace) -> Rows:
 
 
 def compared(rows: Rows, column: str) -> Rows:
-    """Add how each row compares with the first: 1.0 everywhere is a flat cost."""
+    """Add each row's ratio to the first row. A constant cost gives 1.0 in all rows."""
     for row in rows:
         row["x first"] = row[column] / rows[0][column]
     return rows

@@ -1,12 +1,12 @@
-"""The journal against a bare write and fdatasync of the same bytes, in turn, in the same run.
+"""Compares the journal with a bare write and fdatasync of the same bytes.
 
     python benchmarks/journal.py [--quick] [--directory DIR] [--json]
 
-The reference appends each batch's payload bytes to a file and calls fdatasync, with nothing around
-it. The journal packs and checks the same entries, writes term, vote, length and checksums with them
-and makes its bookkeeping; it writes over space that it has filled with zeros. A ratio below 1 means
-that this pays for all the rest. Both write to the same directory, by turns, so that a disturbance
-of the disk meets both. "thread" is the journal with its syncs in the standing thread.
+The reference appends each batch's payload to a file and calls fdatasync. The journal also packs the
+entries and adds term, vote, length and checksums, but it writes into preallocated space. A ratio
+below 1 means that preallocation saves more than the extra work costs. Both write alternately to the
+same directory, so that disk noise affects them equally. "thread" is the journal with its syncs in
+the worker thread.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ SHAPES = [(1, 128), (16, 128), (256, 128), (256, 1024)]
 
 
 async def measure(directory: Path, count: int, size: int, *, rounds: int) -> dict[str, float]:
-    """Median microseconds a batch of `count` entries of `size` bytes takes, each way."""
+    """Return each variant's median microseconds for `count` entries of `size` bytes."""
     inline = JournalStorage(directory / "inline", node="n", cluster="c", in_thread=False)
     thread = JournalStorage(directory / "thread", node="n", cluster="c")
     await inline.load()
@@ -58,7 +58,7 @@ async def measure(directory: Path, count: int, size: int, *, rounds: int) -> dic
 
 
 async def measure_load(directory: Path, *, entries: int) -> dict[str, float]:
-    """Microseconds an entry that a restart takes, and that reading the file alone takes."""
+    """Return the microseconds per entry for a restart, and for only reading the file."""
     storage = JournalStorage(directory / "load", node="n", cluster="c", sync=False)
     await storage.load()
     for first in range(1, entries, 256):
@@ -96,7 +96,7 @@ def main(argv: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description="The journal against a bare write and fdatasync.")
     parser.add_argument("--quick", action="store_true", help="a few rounds, to see that it runs")
     parser.add_argument(
-        "--directory", type=Path, default=None, help="where; on the disk to measure"
+        "--directory", type=Path, default=None, help="a directory on the disk to measure"
     )
     parser.add_argument("--json", action="store_true", help="one JSON object")
     options = parser.parse_args(argv)

@@ -2,8 +2,8 @@
 
     python -m benchmarks latency [--against pysyncobj] [--plot F]
 
-The floor is what no design can avoid here: one round trip over loopback and one sync of the same
-bytes, each measured bare in this run. The ratio says how many floors a command costs.
+The lower bound (floor) is one loopback round trip plus one sync of the same bytes, both measured in
+this run. The ratio is a command's latency divided by the floor.
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ def main(argv: list[str] | None = None) -> None:
 
 
 async def one_caller(program: Any, seconds: float) -> dict[str, Any]:
-    """A fresh cluster, one command after the other."""
+    """Measure sequential commands on a fresh cluster."""
     async with open_cluster(program) as cluster:
         return await cluster.measure("load", c=1, size=SIZE, warm=min(1.0, seconds), secs=seconds)
 
 
 def bare_sync(seconds: float) -> list[float]:
-    """Append and fdatasync, again and again."""
+    """Measure a bare append and fdatasync."""
     with tempfile.NamedTemporaryFile() as file:
         descriptor, payload = file.fileno(), os.urandom(SIZE)
 
@@ -70,7 +70,7 @@ def bare_sync(seconds: float) -> list[float]:
 
 
 def bare_round_trip(seconds: float) -> list[float]:
-    """A message there and back over TCP on loopback, by threads that do nothing else."""
+    """Measure a bare TCP round trip between two threads on loopback."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         here = socket.create_connection(listener.getsockname())
         there, _ = listener.accept()
@@ -97,7 +97,7 @@ def bare_round_trip(seconds: float) -> list[float]:
 
 
 def timed(once: Callable[[], None], seconds: float) -> list[float]:
-    """Milliseconds that each call took, for so many seconds."""
+    """Repeat a call for some seconds, and return each duration in milliseconds."""
     taken, stop = [], time.perf_counter() + seconds
     while (begun := time.perf_counter()) < stop:
         once()
@@ -112,7 +112,7 @@ def quantiles(milliseconds: list[float]) -> tuple[float, float]:
 
 
 def summary(samples: Mapping[str, list[tuple[float, float]]]) -> list[dict[str, Any]]:
-    """A row for each, medians over the runs."""
+    """Return a row for each program, with medians over the runs."""
     rows: list[dict[str, Any]] = [
         {
             "what": name,
@@ -128,7 +128,7 @@ def summary(samples: Mapping[str, list[tuple[float, float]]]) -> list[dict[str, 
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Median and 99th percentile of each."""
+    """Plot the median and the 99th percentile."""
     groups = {row["what"]: {"p50": row["p50_ms"], "p99": row["p99_ms"]} for row in rows}
     bars(path, groups, title="One caller: what a durable command takes", axis="ms")
 

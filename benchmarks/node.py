@@ -71,7 +71,7 @@ def say(**fields: object) -> None:
 
 
 class Load:
-    """A closed loop: so many callers, each with one request under way."""
+    """A closed loop in which each caller has one request in flight."""
 
     def __init__(self, request: Callable[[], Awaitable[object]], *, many: int = 1) -> None:
         self.request = request
@@ -95,7 +95,7 @@ class Load:
         self.report(elapsed)
 
     async def caller(self) -> None:
-        """One request after the other."""
+        """Send requests one after another."""
         request, latencies, clock = self.request, self.latencies, time.perf_counter
         while True:
             begun = clock()
@@ -109,7 +109,7 @@ class Load:
                 latencies[int(1e6 * (clock() - begun))] += 1
 
     def report(self, elapsed: float) -> None:
-        """Say what was measured."""
+        """Print the results."""
         count = sum(self.latencies.values())
         latencies = sorted(self.latencies.items())
 
@@ -135,7 +135,7 @@ class Load:
 
 
 async def probe(server: Server) -> None:
-    """Say when a proposal succeeds for the first time after one that did not."""
+    """Report the first successful proposal after a failed one."""
     working = False
     while True:
         try:
@@ -151,7 +151,7 @@ async def probe(server: Server) -> None:
 
 
 def proposals(server: Server, size: int, many: int) -> Load:
-    """A load of commands, one by one or many in a call."""
+    """Return a load of single or batched proposals."""
     payload = os.urandom(size)
     if many == 1:
         return Load(partial(server.propose, payload))
@@ -222,7 +222,7 @@ async def serve(options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma between")
+    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
     parser.add_argument("--dir", required=True, help="where the journal goes")
     parser.add_argument("--memory", action="store_true", help="write nothing to disk")
     parser.add_argument("--lease", action="store_true", help="reads may trust a leader's lease")

@@ -106,4 +106,4 @@ def main(argv: list[str] | None = None) -> None:
         open_browser() as browser,
     ):
         rows = measure(browser, servers, quick=options.quick)
-    finish("page", rows, COLUMNS, options, note="bounds are at most")
+    finish("page", rows, COLUMNS, options, note="bounds are upper limits")

@@ -4,7 +4,7 @@
 
 A closed loop of read barriers in the leader's process; what is read afterwards from the machine is
 a plain call. The reference is a round of messages for each batch of readers (ReadIndex). Proposals
-of the same cluster, in the same run, show what not writing saves.
+of the same cluster, in the same run, show how much cheaper reads are than writes.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 async def measure(options: argparse.Namespace) -> dict[tuple[str, str, int], list[dict[str, Any]]]:
-    """All kinds on one cluster, by the number of callers; a fresh cluster for each run."""
+    """Measure each kind of read for each number of callers, on a fresh cluster per run."""
     samples: defaultdict[tuple[str, str, int], list[dict[str, Any]]] = defaultdict(list)
     programs = [OURS, *options.against]
     progress = Progress(options.runs * len(programs) * len(options.callers) * len(KINDS))
@@ -73,7 +73,7 @@ async def measure(options: argparse.Namespace) -> dict[tuple[str, str, int], lis
 
 
 def summary(samples: Mapping[tuple[str, str, int], list[dict[str, Any]]]) -> list[dict[str, Any]]:
-    """A row for each cell; ratios to our reads by a round of messages."""
+    """Return a row for each measurement, with its ratio to our ReadIndex reads."""
     medians = {
         key: statistics.median(run["ops_s"] for run in runs) for key, runs in samples.items()
     }
@@ -93,7 +93,7 @@ def summary(samples: Mapping[tuple[str, str, int], list[dict[str, Any]]]) -> lis
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Operations per second, a group for each number of callers."""
+    """Plot operations per second, grouped by the number of callers."""
     groups: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for row in rows:
         groups[f"{row['callers']} callers"][f"{row['program']}: {row['kind']}"] = row["median"]

@@ -1,9 +1,9 @@
-"""Run the benchmarks of the cluster and write what they say as one page.
+"""Run the Raft cluster benchmarks and write their results as one page.
 
     python -m benchmarks report [--against PEER] [--output report.md]
 
-`--against` goes to those that know peers. Where `py-spy` is installed, a profile of a loaded leader
-says where its time goes.
+`--against` is passed to the benchmarks that support it. Where `py-spy` is installed, a profile of a
+loaded leader says where its time goes.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ def about_peers(against: list[str]) -> str:
 
 
 def profile(*, seconds: float) -> str:
-    """Where a leader under 256 callers spends its time, by module; if py-spy is there."""
+    """Profile a leader with 256 callers, if py-spy is installed."""
     if shutil.which("py-spy") is None:
         return "(No profile: py-spy is not installed.)"
     with tempfile.TemporaryDirectory() as directory:
@@ -174,7 +174,7 @@ async def sample(record: Path, seconds: float) -> None:
 
 
 def place(frame: str) -> str:
-    """`_run (quorum/trio/loop.py)` of `_run (/somewhere/quorum/trio/loop.py:121)`."""
+    """Shorten `_run (/somewhere/quorum/trio/loop.py:121)` to `_run (quorum/trio/loop.py)`."""
     name, _, path = frame.partition(" (")
     parts = Path(path.rpartition(":")[0]).parts
     for root in ("quorum", "trio", "benchmarks"):

@@ -3,7 +3,7 @@
     python benchmarks/sessions.py [--quick] [--json]
 
 The machine does nothing, so what is measured is the envelope, the table and the remembered result.
-Runs of 512 commands of 128 bytes come from 100 sessions, each of which says what it has received.
+Runs of 512 commands of 128 bytes come from 100 sessions, each of which acknowledges its results.
 Then a full table (10,000 sessions, ten results each) is written to a snapshot and restored.
 """
 
@@ -24,18 +24,18 @@ COMMAND = bytes(128)
 
 
 class Null:
-    """Does nothing, in no time."""
+    """A state machine that does nothing."""
 
     def apply(self, entries: Entries) -> Sequence[None]:
-        """Have no result."""
+        """Return None for each command."""
         return [None] * len(entries)
 
     def snapshot(self) -> bytes:
-        """Have no state."""
+        """Return an empty snapshot."""
         return b""
 
     def restore(self, snapshot: bytes) -> None:
-        """Have no state."""
+        """Ignore the snapshot."""
 
 
 def run_of(first: int, payloads: Sequence[bytes]) -> Entries:
@@ -44,7 +44,7 @@ def run_of(first: int, payloads: Sequence[bytes]) -> Entries:
 
 
 def command_costs(rounds: int) -> dict[str, float]:
-    """Microseconds a command: in a session, without an envelope, and without `Sessions`."""
+    """Return µs per command in a session, without an envelope, and without `Sessions`."""
     machine, sessions = Null(), Sessions(Null())
     sessions.apply(run_of(1, [open_request()] * CLIENTS))
     least = dict.fromkeys(("session", "plain", "alone"), float("inf"))
@@ -69,7 +69,7 @@ def command_costs(rounds: int) -> dict[str, float]:
 
 
 def table_costs(count: int) -> dict[str, float]:
-    """Milliseconds to write and restore a table of so many sessions, and its bytes."""
+    """Return the milliseconds to save and to restore a session table, and its size."""
     sessions = Sessions(Null(), sessions_max=count)
     sessions.apply(run_of(1, [open_request()] * count))
     for sequence in range(1, 11):

@@ -41,7 +41,7 @@ class Progress:
 
 
 def table(rows: Sequence[Mapping[str, Any]], columns: Mapping[str, str]) -> str:
-    """Rows under headings; `columns` maps a key to its heading, in order. Markdown, aligned."""
+    """Format rows as an aligned Markdown table. `columns` maps each key to its heading."""
     cells = [list(columns.values())]
     cells += [[number(row.get(key)) for key in columns] for row in rows]
     widths = [max(len(line[at]) for line in cells) for at in range(len(columns))]
@@ -72,7 +72,7 @@ def number(value: object) -> str:
 
 
 def spread(samples: Iterable[float]) -> str:
-    """Median and range, of however many runs there were."""
+    """Format the median and the range of the runs."""
     ordered = sorted(samples)
     middle = number(statistics.median(ordered))
     if len(ordered) == 1:
@@ -95,12 +95,12 @@ def machine() -> str:
 
 
 def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParser:
-    """A parser with what all benchmarks have in common."""
+    """Return a parser with the options that all benchmarks share."""
     summary, _, rest = (doc or "").partition("\n\n")
     parser = argparse.ArgumentParser(
         description=summary, epilog=rest, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="seconds, to see that it runs")
+    parser.add_argument("--quick", action="store_true", help="a short smoke test")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     if plot:
         parser.add_argument("--plot", type=Path, metavar="FILE", help="draw it (.svg or .png)")

@@ -57,13 +57,13 @@ def main(argv: list[str] | None = None) -> None:
 
 
 def cells(options: argparse.Namespace) -> list[tuple[int, int, int]]:
-    """Callers, size and commands a call of every cell; the last is for us alone."""
+    """Return callers, size and commands per call for each cell. Peers skip the last one."""
     singly = [(callers, size, 1) for size in options.size for callers in options.callers]
     return [*singly, (min(16, options.callers[-1]), options.size[0], MANY)]
 
 
 async def measure(options: argparse.Namespace) -> dict[tuple[Any, ...], list[dict[str, Any]]]:
-    """Every cell, every run, the programs in turn."""
+    """Measure each cell in each run, alternating between the programs."""
     programs = [OURS, *options.against]
     todo = [
         (program, cell)
@@ -110,7 +110,7 @@ def summary(
 
 
 def first_cell(samples: dict[tuple[Any, ...], Any], size: int) -> tuple[Any, ...]:
-    """Our cell with the fewest callers: what batching is measured against."""
+    """Return our cell with the fewest callers, which is the reference for batching."""
     return min((key for key in samples if key[2] == size and key[3] == 1), key=lambda key: key[1])
 
 
@@ -125,7 +125,7 @@ def note(options: argparse.Namespace) -> str:
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Operations per second, a group for each number of callers."""
+    """Plot operations per second, grouped by the number of callers."""
     groups: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for row in rows:
         of = f"{row['callers']} callers, {row['size']} B"

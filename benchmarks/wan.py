@@ -2,11 +2,11 @@
 
     python -m benchmarks wan [--delay MS] [--runs N] [--kills N] [--seconds S] [--quick] [--json]
 
-Three servers and a client agent in each, all processes on loopback; a relay in the process that
-asks holds back whatever passes between them. `forwarding`: the overhead of a forwarded request,
-beyond the local request and the bare round trip through the same relay. `failover`: how soon a
-prepared query gives the providers of the other data centre, once those here were killed. `rest`:
-what a server sends to the other data centre while idle.
+Each data centre has three servers and a client agent, all on loopback. A relay in the load
+generator delays the traffic between them. `forwarding` measures the overhead of a forwarded request
+beyond a local request plus a bare round trip. `failover` measures how soon a prepared query returns
+remote providers after the local ones were killed. `rest` measures the WAN traffic of an idle
+server.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.requests import ExecuteQuery
 
-NOTE = "bounds are at most; the delay is the same in both directions, without jitter and loss"
+NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 60.0
 ECHO_HOST = 200
 LOOK_SECONDS = 0.01
 OVERHEAD_MS = 5.0
 REST_BYTES = 100.0
 FAILOVER_SECONDS = 1.0
-"""A check every half a second, and as much again for all else."""
+"""The bound: half a second for the check interval, and half a second for everything else."""
 
 
 @asynccontextmanager
@@ -95,7 +95,7 @@ async def forwarding(here: Datacenter, there: Datacenter, runs: int) -> Rows:
 async def bare_connection(
     here: Datacenter, there: Datacenter
 ) -> AsyncIterator[Callable[[], Awaitable[object]]]:
-    """Give a function that sends a byte to the other data centre, and waits until it is back."""
+    """Yield a function that makes a one-byte round trip to the other data centre."""
     bind, gate = await there.site.publish(ECHO_HOST)
     await here.site.publish(ECHO_HOST)
     host, port = parse_address(bind)
@@ -120,7 +120,7 @@ async def bare_connection(
 
 
 async def failover(here: Datacenter, there: Datacenter, runs: int) -> Rows:
-    """Kill the only provider here, and start it again, some times."""
+    """Kill and restart the only local provider several times."""
     for place in (here, there):
         await place.offer(1)
         await place.wait_offered()
@@ -133,13 +133,19 @@ async def failover(here: Datacenter, there: Datacenter, runs: int) -> Rows:
         back.append(await until_given(here, here))
     return [
         row(
-            "a query gives those elsewhere after, worst",
+            "failover to remote providers, worst",
             max(gone),
             "s",
             FAILOVER_SECONDS,
             f"p50 {median(gone):.2f}",
         ),
-        row("... and those here again, worst", max(back), "s", None, f"p50 {median(back):.2f}"),
+        row(
+            "... and back to local providers, worst",
+            max(back),
+            "s",
+            None,
+            f"p50 {median(back):.2f}",
+        ),
     ]
 
 
@@ -167,7 +173,7 @@ async def rest(relay: Relay, here: Datacenter, there: Datacenter, seconds: float
 
 
 async def measure(options: argparse.Namespace, progress: Progress) -> Rows:
-    """Measure all on the same two data centres."""
+    """Run all measurements on the same two data centres."""
     runs, kills, seconds = options.runs, options.kills, options.seconds
     if options.quick:
         runs, kills, seconds = 5, 1, 1.0

@@ -1,4 +1,4 @@
-"""AppendEntries as bytes against `cbor2` of the same columns, in turn, in the same run.
+"""Compares our encoding of AppendEntries with `cbor2` on the same columns.
 
     python benchmarks/wire.py [--quick] [--json]
 
@@ -25,7 +25,7 @@ SHAPES = [(1, 128), (16, 128), (256, 128), (256, 1024), (1024, 128)]
 
 
 def best(*calls: Callable[[], Any], rounds: int) -> list[float]:
-    """Microseconds of each call, by turns; the least of five rounds."""
+    """Return the best time in microseconds of each call, over five alternating rounds."""
     least = [float("inf")] * len(calls)
     for _ in range(5):
         for number, call in enumerate(calls):

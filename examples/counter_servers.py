@@ -60,7 +60,7 @@ def free_port() -> int:
 
 
 def add(name: str, server: "Popen[str]", number: int) -> None:
-    """Let a server add a number; print what it says."""
+    """Ask a server to add a number, and print its answer."""
     assert server.stdin is not None
     assert server.stdout is not None
     print(number, file=server.stdin, flush=True)

@@ -5,8 +5,8 @@
     python examples/flags.py bob 10.0.0.2:7000 /var/lib/flags 10.0.0.1:7000       any other one
 
 Servers find each other by gossip, and agree on flags by Raft. An application finds them by gossip,
-too, and keeps a copy that follows every change: asking it costs nothing, and works while no server
-does. docs/extending.md goes through it.
+too, and keeps a copy that follows every change: reading the copy needs no network, and works even
+if all servers are down. docs/extending.md goes through it.
 
 Prints:
     ann bob cem vote
@@ -68,7 +68,7 @@ ROLE = {"role": "flags"}
 GONE = (OSError, trio.BrokenResourceError)
 LINE_BYTES_MAX = 1 << 20
 SIZE = 3
-"""Lost servers are removed only if so many remain."""
+"""Lost servers are removed only if this many remain."""
 RULES = Rules(interval=0.2, stable_seconds=0.5)
 """Autopilot rules that promote new servers quickly, for the demo. Use the defaults in
 production."""
@@ -210,7 +210,7 @@ class Copy:
 
     values: dict[str, bool] = field(factory=dict)
     changed: trio.Event = field(factory=trio.Event)
-    """Set, and replaced by a new one, when there is news."""
+    """An event that is set, and then replaced, at each change."""
     server: str = ""
     """The server that this copy follows."""
     _stream: trio.SocketStream | None = None
@@ -229,7 +229,7 @@ class Copy:
                 await self.changed.wait()
 
     async def run(self, gossip: rumor.Agent) -> None:
-        """Follow some server that is alive; when it is gone, another one."""
+        """Follow a live server, and switch to another one when it fails."""
         while True:
             alive = [one for one in servers(gossip).values() if one.health is Health.ALIVE]
             for member in Random().sample(alive, len(alive)):

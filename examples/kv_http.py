@@ -140,7 +140,7 @@ class Api:
         name, old = request.path_params["name"], request.query_params.get("replaces")
         if request.method == "DELETE":
             await self.server.remove_member(name)
-            return PlainTextResponse(f"{name} is no member any more\n")
+            return PlainTextResponse(f"{name} is no longer a member\n")
         address = (await request.body()).decode().strip()
         if old is None:
             await self.server.add_member(name, address)
@@ -168,7 +168,7 @@ class Api:
 
 
 class JsonLines(logging.Formatter):
-    """A line of JSON for each record, with the fields that `quorum` gives it."""
+    """Formats each log record as one line of JSON, including the fields from `quorum`."""
 
     usual = vars(logging.makeLogRecord({})).keys()
 
@@ -199,7 +199,7 @@ async def serve(path: str) -> None:
 
 
 async def demonstrate() -> None:
-    """Three servers in this process, with a network and disks in memory, and a client."""
+    """Run three in-memory servers and a client in this process."""
     import httpx  # noqa: PLC0415 - only the client needs it
 
     names = ("ann", "bob", "cem")

@@ -25,7 +25,7 @@ KINDS = {
 
 
 def say(**words: Any) -> None:
-    """Write one line at once."""
+    """Print and flush one line."""
     with LOCK:
         sys.stdout.write(json.dumps(words) + "\n")
         sys.stdout.flush()

@@ -32,7 +32,7 @@ class Counter(SyncObj):  # type: ignore[misc,unused-ignore]
 
     @replicated  # type: ignore[untyped-decorator,unused-ignore]
     def put(self, _data: bytes) -> None:
-        """Count one."""
+        """Increment the counter."""
         self.applied += 1
 
 
@@ -56,7 +56,7 @@ class Load:
         self.recording = self.stopped = False
 
     def issue(self) -> None:
-        """Send one, and the next when it is answered."""
+        """Send a command, and the next one when it is answered."""
         begun = time.perf_counter()
 
         def answered(_result: object, error: int) -> None:
@@ -97,7 +97,7 @@ class Load:
 
 
 def probe(counter: Counter) -> None:
-    """Say when a proposal succeeds for the first time after one that did not."""
+    """Report the first successful proposal after a failed one."""
     working = False
 
     def answered(_result: object, error: int) -> None:

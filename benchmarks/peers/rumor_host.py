@@ -17,7 +17,7 @@ KINDS = {"Joined", "Suspected", "Recovered", "Failed", "Left"}
 
 
 def say(**words: Any) -> None:
-    """Write one line at once."""
+    """Print and flush one line."""
     sys.stdout.write(json.dumps(words) + "\n")
     sys.stdout.flush()
 

@@ -3,12 +3,12 @@
     python -m benchmarks registry [--only discovery,waiting,size,cache,kv] [--against etcd]
         [--quick] [--json] [--plot F]
 
-Each figure has the bound that it is held to, where there is one. `discovery`: how soon what one
-agent writes is seen at another. `waiting`: ten thousand queries that wait for other things, and a
-thousand subscribers of one service. `size`: a hundred thousand instances. `cache`: a subscriber's
-own copy. `kv`: keys per second; with `--against etcd` the same over HTTP at etcd's leader, by the
-same client. Every part but `cache` has a fresh cluster. The process that asks shares the machine
-with the servers, so with few processors its own work is in every figure.
+Each figure is shown with its target, if it has one. `discovery`: how soon what one agent writes is
+seen at another. `waiting`: ten thousand queries that wait for other things, and a thousand
+subscribers of one service. `size`: a hundred thousand instances. `cache`: a subscriber's own copy.
+`kv`: keys per second; with `--against etcd` the same over HTTP at etcd's leader, by the same
+client. Every part but `cache` has a fresh cluster. The load generator shares the machine with the
+servers, so with few processors its own work is in every figure.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ COLUMNS = {
     "ok": "ok",
     "more": "more",
 }
-NOTE = "bounds are at most; p50 and p99 are over all runs, ms unless another unit is named"
+NOTE = "bounds are upper limits; p50 and p99 are over all runs, ms unless another unit is named"
 Rows = list[dict[str, Any]]
 
 
@@ -106,7 +106,7 @@ async def measure_waiting(options: argparse.Namespace) -> Rows:
 
 
 async def measure_size(options: argparse.Namespace) -> Rows:
-    """Many instances."""
+    """Measure a registry with many instances."""
     count = 1000 if options.quick else options.instances
     async with open_registry() as registry:
         found = await size.measure(registry, count, runs=50 if options.quick else 500)
@@ -145,7 +145,7 @@ def middle(found: Mapping[str, float]) -> str:
 
 
 async def measure_cache(options: argparse.Namespace) -> Rows:
-    """A subscriber's own copy."""
+    """Measure lookups in a subscriber's local copy."""
     runs = 1000 if options.quick else 100_000
     await trio.lowlevel.checkpoint()
     return [
@@ -155,7 +155,7 @@ async def measure_cache(options: argparse.Namespace) -> Rows:
 
 
 async def measure_kv(options: argparse.Namespace) -> Rows:
-    """Keys per second."""
+    """Measure key-value operations per second."""
     callers, seconds = (2, 0.3) if options.quick else (options.callers, options.seconds)
     async with open_registry(clients=0) as registry:
         ours = await kv.ours(registry, callers=callers, seconds=seconds)
@@ -215,7 +215,7 @@ def main(argv: list[str] | None = None) -> None:
 
 
 def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    """Draw what has a bound, as a share of it."""
+    """Plot each result that has a bound, as a percentage of that bound."""
     groups = {
         each["figure"]: {"of the bound": 100 * each["value"] / each["bound"]}
         for each in rows

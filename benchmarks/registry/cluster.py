@@ -26,7 +26,7 @@ class Agent:
     http: int
 
     def memory(self, what: str = "VmRSS") -> float:
-        """Megabytes: `VmRSS`, what it has now; `VmHWM`, the most that it had."""
+        """Return the current (`VmRSS`) or peak (`VmHWM`) memory in megabytes."""
         status = Path(f"/proc/{self.node.process.pid}/status").read_text().splitlines()
         (line,) = (line for line in status if line.startswith(f"{what}:"))
         return int(line.split()[1]) * 1024 / 1e6
@@ -47,7 +47,7 @@ class Registry:
 
     @property
     def followers(self) -> list[Agent]:
-        """The others."""
+        """The servers other than the leader."""
         return [one for one in self.servers if one.node is not self.cluster.leader]
 
     def cpu(self) -> float:
@@ -57,7 +57,7 @@ class Registry:
 
 @asynccontextmanager
 async def open_registry(*, clients: int = 2) -> AsyncIterator[Registry]:
-    """Start everything anew; on exit it is killed and removed."""
+    """Start a fresh registry, and kill and remove it on exit."""
     http = free_ports(3 + clients)
     ports = ",".join(map(str, http))
     async with open_cluster(PROGRAM, options=["--http", ports]) as cluster:

@@ -1,7 +1,7 @@
 """A minimal HTTP client that can load a server: one connection, one request at a time.
 
-The same for every server that is compared, so that what differs is the servers'. It takes answers
-with a Content-Length, which all of them give.
+All compared servers get the same client, so differences are due to the servers. Responses must have
+a Content-Length.
 """
 
 from __future__ import annotations
@@ -81,12 +81,12 @@ class Browser:
 
 @define
 class Loop:
-    """A closed loop: so many connections, each with one request under way."""
+    """A closed loop in which each connection has one request in flight."""
 
     ports: Sequence[int]
-    """Taken in turn by the connections."""
+    """The ports over which the connections are spread."""
     request: Callable[[int], Request]
-    """The request of this number."""
+    """Returns the request for a sequence number."""
     latencies: list[float] = field(factory=list)
     _sent: int = 0
     _recording: bool = False

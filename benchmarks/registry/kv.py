@@ -72,7 +72,7 @@ async def over_http(
 async def ours(
     registry: Registry, *, callers: int, seconds: float
 ) -> dict[str, dict[str, dict[str, float]]]:
-    """Over HTTP at the leader, and in its process; reads there also stale."""
+    """Measure our leader over HTTP and in its own process, including stale reads."""
     http = await over_http(
         registry.leader.http, put=our_put, get=our_get, callers=callers, seconds=seconds
     )
@@ -89,7 +89,7 @@ async def ours(
 
 
 async def etcd(*, callers: int, seconds: float) -> dict[str, dict[str, float]]:
-    """The same over HTTP, at etcd's leader."""
+    """Measure etcd's leader over HTTP."""
     async with open_etcd() as port:
         return await over_http(port, put=etcd_put, get=etcd_get, callers=callers, seconds=seconds)
 

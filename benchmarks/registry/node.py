@@ -36,7 +36,7 @@ KEYS = 1000
 
 
 def question(agent: Agent, what: str, name: str) -> Callable[[], Awaitable[object]]:
-    """Return what a caller asks again and again."""
+    """Return the operation that each caller repeats."""
     numbers = count()
     match what:
         case "put":
@@ -100,7 +100,7 @@ async def serve(options: argparse.Namespace) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--id", type=int, required=True, help="which of the peers this server is")
-    parser.add_argument("--peers", required=True, help="host:port of every server, comma between")
+    parser.add_argument("--peers", required=True, help="host:port of every server, comma-separated")
     parser.add_argument("--dir", required=True, help="where a server keeps its data")
     parser.add_argument("--http", default="", help="ports for HTTP, one for each id")
     parser.add_argument("--client", default="", help="be a client agent, and listen there")

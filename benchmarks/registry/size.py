@@ -27,14 +27,14 @@ CATCH_UP_SECONDS_MAX = 120.0
 
 
 def nodes(count: int) -> Iterator[Operation]:
-    """The nodes of so many instances."""
+    """Generate the nodes for this many instances."""
     for node in range(-(-count // PER_NODE)):
         address = f"10.{node // 62500}.{node // 250 % 250}.{node % 250 + 1}"
         yield RegisterNode(Node(f"node-{node}", address))
 
 
 def instances(count: int) -> Iterator[Operation]:
-    """So many instances, with a check each: a hundred on a node, ten of a service."""
+    """Generate instances with one check each: 100 per node and 10 per service."""
     services = max(1, count // PER_SERVICE)
     for number in range(count):
         yield RegisterService(
@@ -51,7 +51,7 @@ def instances(count: int) -> Iterator[Operation]:
 
 
 async def fill(address: str, commands: Iterable[Command]) -> None:
-    """Write all of these, some at a time."""
+    """Write all these commands, several at a time."""
     send, receive = trio.open_memory_channel[Command](0)
 
     async def write(client: Client, commands: trio.MemoryReceiveChannel[Command]) -> None:
@@ -79,7 +79,7 @@ async def caught_up(registry: Registry) -> None:
 
 
 async def lookups(address: str, services: int, runs: int) -> list[float]:
-    """Milliseconds that a linearizable health query for one service takes, chosen by chance."""
+    """Time linearizable health queries for random services, in milliseconds."""
     random, taken = Random(1), []
     async with catalog.connect(address) as client:
         for _ in range(runs):
@@ -143,7 +143,7 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
 
 
 def cached(size: int, runs: int) -> float:
-    """Microseconds that a look-up in a subscriber's copy takes, of a service of this size."""
+    """Time a lookup in a subscriber's copy of a service of this size, in microseconds."""
     cache = Cache("web")
     nodes = [Node(f"node-{number}", f"10.0.0.{number + 1}") for number in range(size)]
     checks = (CheckState("c", Status.PASSING),)

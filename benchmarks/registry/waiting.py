@@ -1,7 +1,7 @@
 """Measures how soon blocking queries and subscribers see a change.
 
-All times are of one clock, in the process that asks; agents are asked over their sockets, and the
-one that is written to is never the one that is waited at.
+The load generator takes all times on its own clock. It calls the agents over their sockets, and
+always waits at another agent than the one it writes to.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ WEB = Service("web", port=8080, tags=("blue",))
 
 
 async def registrations(registry: Registry, runs: int) -> list[float]:
-    """Milliseconds from a registration at one agent to a health query at another that shows it."""
+    """Time how soon a registration is visible at another agent, in milliseconds."""
     one, other = registry.clients
     taken = []
     async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
@@ -44,7 +44,7 @@ async def registrations(registry: Registry, runs: int) -> list[float]:
 
 
 async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
-    """Milliseconds from a write at one agent to the answer of a blocked query at another."""
+    """Time how soon a write wakes a blocking query at another agent, in milliseconds."""
     one, other = registry.clients
     async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
         index = await writer.put("wake", b"first")
@@ -60,7 +60,7 @@ async def wakes_of_keys(registry: Registry, runs: int) -> list[float]:
 
 
 async def wakes_by_http(registry: Registry, runs: int) -> list[float]:
-    """Likewise, by Consul's API at both ends."""
+    """Do the same as `wakes_of_keys`, but through Consul's HTTP API."""
     one, other = (Browser(each.http) for each in registry.clients)
     first = await one.ask(Request("PUT", "/v1/kv/wake", b"first"))
     assert first.status == 200
@@ -82,7 +82,7 @@ async def wakes_by_http(registry: Registry, runs: int) -> list[float]:
 
 
 async def wakes_of_services(registry: Registry, runs: int) -> list[float]:
-    """Milliseconds from a change at a service's agent to a blocked health query at another."""
+    """Time how soon a change wakes a health query at another agent, in milliseconds."""
     one, other = registry.clients
     async with catalog.connect(one.address) as writer, catalog.connect(other.address) as reader:
         await writer.register(WEB)
@@ -105,7 +105,7 @@ async def wakes_of_services(registry: Registry, runs: int) -> list[float]:
 async def woken(
     change: Callable[[], Awaitable[None]], wait: Callable[[], Awaitable[None]]
 ) -> float:
-    """Milliseconds from the beginning of a change to the end of a wait that began before it."""
+    """Return the milliseconds from the start of a change until a waiting query returns."""
     ended = 0.0
 
     async def waiting() -> None:
@@ -127,8 +127,8 @@ async def sleepers(
 ) -> dict[str, float]:
     """Measure the cost of many idle blocking queries at one server.
 
-    Processor time of the three servers for the same writes and for the same rest, before those who
-    wait have come and while they are there; and how many of them were woken.
+    It compares the servers' CPU time with and without these queries, both idle and under writes,
+    and counts the queries that were woken.
     """
     host = registry.followers[0]
     async with AsyncExitStack() as stack:
@@ -169,7 +169,7 @@ async def sleepers(
 async def costs(
     registry: Registry, writer: Client, *, writes: int, seconds: float
 ) -> tuple[float, float]:
-    """The servers' processor time: a share of one processor at rest, and milliseconds a write."""
+    """Return the servers' idle share of one core, and their CPU milliseconds per write."""
     begun = registry.cpu()
     await trio.sleep(seconds)
     rest = (registry.cpu() - begun) / seconds
@@ -186,7 +186,7 @@ async def stir(writer: Client, writes: int) -> None:
 
 
 async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
-    """Seconds from a change of a service until each of so many subscribers has it, at worst."""
+    """Return the worst time in seconds until all subscribers have received a change."""
     taken = []
     async with AsyncExitStack() as stack:
         writer = await stack.enter_async_context(catalog.connect(registry.clients[0].address))
@@ -220,7 +220,7 @@ async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
 async def connections(
     servers: Sequence[Agent], count: int, stack: AsyncExitStack
 ) -> list[list[tuple[int, Client]]]:
-    """Spread so many callers over the servers; give each server's, with their connections."""
+    """Spread the callers over the servers, and open their connections."""
     shares: list[list[tuple[int, Client]]] = []
     for place, server in enumerate(servers):
         numbers = range(place, count, len(servers))

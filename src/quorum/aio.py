@@ -50,7 +50,7 @@ class _Closable:
     callers: AsyncioCallers
 
     async def close(self) -> None:
-        """End what `open()` began. If the server has failed, raise its error."""
+        """Undo `open()`. If the server has failed, raise its error."""
         await self.callers.opening.close()
 
 

@@ -55,7 +55,7 @@ class _Closable:
     callers: ThreadCallers
 
     def close(self) -> None:
-        """End what `open()` began. If the server has failed, raise its error."""
+        """Undo `open()`. If the server has failed, raise its error."""
         self.callers.opening.close()
 
 
@@ -142,7 +142,8 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
     ) -> AbstractContextManager[T]:
         """Enter a context manager of trio: `with lock.block(batteries.hold) as token`.
 
-        Threads cannot be cancelled: if it ends by itself, the end of the block raises its error.
+        Threads cannot be cancelled, so an error of the context manager is raised when the `with`
+        block ends.
         """
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 

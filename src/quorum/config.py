@@ -11,7 +11,7 @@ from quorum.errors import ConfigError
 
 @frozen(kw_only=True)
 class Config:
-    """Timing, limits and options of a server. Give all servers of a cluster the same.
+    """Timing, limits and options of a server. Give all servers of a cluster the same values.
 
     Start with `Config.lan()`, which has the defaults, or `Config.wan()`, and change single settings
     with `attrs.evolve`. Times are in seconds, sizes in bytes. An invalid setting raises

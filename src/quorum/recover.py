@@ -188,7 +188,7 @@ def _names(members: Members) -> str:
 
 
 def _members(text: str) -> Members:
-    """The members in `n1=host:port,n2`."""
+    """Parse a member list such as `n1=host:port,n2`."""
     addresses: dict[str, str] = {}
     names = []
     for part in text.split(","):
@@ -204,7 +204,7 @@ def _members(text: str) -> Members:
         if equals:
             addresses[name] = address
     if len(set(names)) < len(names):
-        raise ArgumentTypeError("a name is there twice")
+        raise ArgumentTypeError("a name is listed twice")
     return Members(voters=names, addresses=addresses.items())
 
 

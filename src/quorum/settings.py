@@ -59,7 +59,7 @@ class Parts(TypedDict):
 
 
 def _members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
-    """Return the addresses by name, also of a text like `n1=10.0.0.1:8300,n2=10.0.0.2:8300`."""
+    """Return the addresses by name, from a table or a text like `n1=host:port,n2=host:port`."""
     if isinstance(value, str):
         value = dict(part.strip().partition("=")[::2] for part in value.split(",") if part)
     if not isinstance(value, Mapping):
@@ -80,9 +80,9 @@ class Settings:
     """The settings of one server. Raise `ConfigError` if one of them is invalid."""
 
     name: NodeId = field(validator=_check_text)
-    """Unique in the cluster for ever: a server that has lost its disk needs a new one."""
+    """The server's name, which is unique in its cluster."""
     cluster: str = field(validator=_check_text)
-    """Servers of other clusters are refused."""
+    """The cluster's name. Servers of other clusters are refused."""
     directory: Path = field(converter=Path)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
     members: Mapping[NodeId, str] = field(factory=dict, converter=_members)

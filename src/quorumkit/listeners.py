@@ -39,5 +39,5 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
 
 
 def plain_host(host: str) -> str:
-    """Return an IPv4 address that an IPv6 socket reports (`::ffff:10.0.0.1`) as it is written."""
+    """Convert an IPv4-mapped address such as `::ffff:10.0.0.1` to plain IPv4."""
     return host.removeprefix(MAPPED) if "." in host else host

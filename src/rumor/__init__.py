@@ -1,4 +1,4 @@
-"""rumor: who is in the cluster, and who is alive.
+"""Cluster membership and failure detection by gossip.
 
 SWIM with Lifeguard's extensions, as a pure core and a driver for trio::
 

@@ -20,8 +20,8 @@ ENVELOPE_BYTES_MAX = 80
 """Bytes that the wire format adds to a datagram: version, label and lengths."""
 
 DATAGRAM_BYTES_MIN = 1232
-"""Below this, an Alive update with metadata at its limit may find no room beside a message. It is
-what every IPv6 link carries."""
+"""The smallest datagram size that has room for a message and an Alive update with the largest
+metadata. Every IPv6 link carries this size."""
 
 
 @frozen(kw_only=True)
@@ -49,7 +49,7 @@ class Config:
     suspicions."""
 
     awareness_max: int = 8
-    """Upper bound of the local health score; probe times stretch by up to one more than this."""
+    """Upper bound of the local health score. Probe times are multiplied by the score plus one."""
 
     buddy: bool = True
     """Put the accusation first in each message to a suspect (Lifeguard's buddy system). Disable it
@@ -188,14 +188,14 @@ class Config:
 
     @classmethod
     def lan(cls) -> Self:
-        """Members within one data centre: round trips of milliseconds."""
+        """Return settings for one data centre, with round trips of milliseconds."""
         return cls()
 
     @classmethod
     def wan(cls) -> Self:
-        """Members across continents: slower to accuse, fewer bytes.
+        """Return settings for distant members, with slower detection and less traffic.
 
-        More helpers are asked: where the link between two sites fails, those at either end of it
+        They ask more helpers, because helpers at either end of a failed link between two sites
         cannot help.
         """
         return evolve(
@@ -215,7 +215,7 @@ class Config:
 
     @classmethod
     def local(cls) -> Self:
-        """Members on one machine, as in development and demonstrations: the fastest."""
+        """Return the fastest settings, for development and demos on one machine."""
         return evolve(
             cls(),
             probe_interval=0.5,

@@ -21,7 +21,7 @@ from __future__ import annotations
 
 
 class RumorError(Exception):
-    """The root of this package's exceptions; raised only through its children."""
+    """The base class of this package's exceptions."""
 
 
 class ConfigError(RumorError, ValueError):
@@ -37,7 +37,7 @@ class JoinFailed(RumorError):
 
 
 class MetaTooLarge(RumorError, ValueError):
-    """The metadata exceeds its limit in bytes. The former metadata stays; shorten the new."""
+    """The metadata exceeds its size limit. The old metadata stays; shorten the new one."""
 
 
 class RecordsTooLarge(RumorError, ValueError):
@@ -89,7 +89,7 @@ class ForeignCluster(ProtocolError):
 
 
 class NotAuthentic(ProtocolError):
-    """No key of ours sealed the bytes, for this cluster and this purpose. Drop them unread."""
+    """None of our keys authenticates the bytes for this cluster and purpose. They are dropped."""
 
 
 class Replayed(NotAuthentic):

@@ -24,7 +24,7 @@ from typing import Any, Final
 from rumor.errors import ConfigError, NotAuthentic
 
 KEYS_MAX: Final = 8
-"""Keys in one ring; each of them is tried on a packet that none of them fits."""
+"""The limit on keys in a ring, because an invalid packet is tried with each of them."""
 
 KEY_BYTES: Final = (16, 24, 32)
 """AES-128, AES-192, AES-256."""
@@ -58,7 +58,7 @@ class Keyring:
 
     @staticmethod
     def check(key: bytes) -> None:
-        """Raise :class:`~rumor.errors.ConfigError` unless this may be a key."""
+        """Raise :class:`~rumor.errors.ConfigError` unless this is a valid key."""
         if not isinstance(key, bytes) or len(key) not in KEY_BYTES:
             raise ConfigError("a key is 16, 24 or 32 bytes; the keyring was not changed")
 
@@ -97,7 +97,7 @@ class Keyring:
         self._ciphers.pop(key, None)
 
     def encrypt(self, nonce: bytes, data: bytes, label: bytes) -> bytes:
-        """Encrypt `data` and bind `label` to it; 16 bytes longer."""
+        """Encrypt `data` with `label` as associated data. The result is 16 bytes longer."""
         sealed: bytes = self._ciphers[self._primary].encrypt(nonce, data, label)
         return sealed
 

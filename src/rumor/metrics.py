@@ -9,8 +9,8 @@ Register a collector for each agent of the process, and expose the registry as u
             start_http_server(9100)
             ...
 
-The agents of `rumor.aio` and `rumor.blocking` will do as well. All names begin with `rumor_` and
-have the label `agent`. Metrics are read when they are asked for.
+The agents of `rumor.aio` and `rumor.blocking` can be exported too. All names begin with `rumor_`
+and have the label `agent`. Metrics are read when they are asked for.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ GAUGES: Final = {
     "health_score": "Local health: 0 is well.",
     "backlog": "Updates still to be passed on.",
     "events_waiting": "User events still to be passed on.",
-    "unreachable": "Members that answer by a detour only, again and again.",
+    "unreachable": "Members that repeatedly answer only indirect probes.",
 }
 """Fields of the statistics that go up and down, with their help."""
 HEALTHS: Final = ("alive", "suspect", "dead", "left")
@@ -49,7 +49,7 @@ class AgentCollector(Collector):
         self._agent = agent.inner if isinstance(agent, AgentProperties) else agent
 
     def describe(self) -> Iterator[Metric]:
-        """No metrics: their names are those of every agent, so they may not be unique."""
+        """Describe no metrics, because all agents of a process use the same names."""
         yield from ()
 
     def collect(self) -> Iterator[Metric]:
@@ -67,7 +67,7 @@ def exported(agent: Agent | AgentProperties[Any], registry: CollectorRegistry) -
 def families(
     agent: Name, statistics: AgentStatistics, *, prefix: str = "rumor_"
 ) -> Iterator[Metric]:
-    """Give what the statistics of an agent say, under names that begin with `prefix`."""
+    """Convert an agent's statistics to metrics whose names begin with `prefix`."""
     swim = attrs.asdict(statistics.swim)
     members = GaugeMetricFamily(
         f"{prefix}members", "Agents that gossip knows.", labels=("agent", "health")

@@ -47,7 +47,7 @@ class ResolveError(Exception):
 
 
 def check_seed(seed: Seed) -> Seed:
-    """Return a seed unchanged, or raise :class:`~rumor.errors.ConfigError` if it is none."""
+    """Return a seed unchanged, or raise :class:`~rumor.errors.ConfigError` if it is invalid."""
     if callable(seed):
         return seed
     try:

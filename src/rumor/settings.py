@@ -11,14 +11,14 @@
     [gossip]                    # fields of `Config`
     probe_interval = 1.0
 
-The environment goes before the file: `RUMOR_NAME=n1`, `RUMOR_SEEDS=10.0.0.2:7946,10.0.0.3:7946`,
+Environment variables override the file: `RUMOR_NAME=n1`, `RUMOR_SEEDS=10.0.0.2:7946,10.0.0.3:7946`,
 `RUMOR_GOSSIP_PROBE_INTERVAL=0.5`::
 
     settings = load_settings("/etc/shop.toml", table="rumor", environment="RUMOR_")
     async with open_agent(settings.name, **settings.parts()) as agent:
         ...
 
-In code it is the same value: `Settings(name="n1", bind="10.0.0.1:7946", ...)`.
+Programs can also create the settings directly: `Settings(name="n1", bind="10.0.0.1:7946", ...)`.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Parts(TypedDict):
 
 
 def _parts(value: Iterable[str] | str) -> tuple[str, ...]:
-    """Return the parts of a list; in a text there are commas between them."""
+    """Return the items of a list or of a comma-separated text."""
     return tuple(part for part in value.split(",") if part) if isinstance(value, str) else (*value,)
 
 
@@ -67,7 +67,7 @@ class Settings:
     """The settings of one agent, see `open_agent`; raises `ConfigError` for invalid ones."""
 
     name: Name
-    """Unique in the cluster."""
+    """The member's name, which is unique in the cluster."""
     bind: str = "127.0.0.1:0"
     """Numeric `host:port`, UDP and TCP."""
     advertise: str | None = None
@@ -76,7 +76,7 @@ class Settings:
     """`host:port` of some members, or names of SRV records; one that answers is enough."""
     cluster: str | None = None
     keys: tuple[str, ...] = field(default=(), converter=_parts, repr=False)
-    """As base64; the first one encrypts, and all of them decrypt."""
+    """The keys in base64. The first one encrypts, and all of them decrypt."""
     snapshot: Path | None = None
     """A file in which the agent stores the members that it knows."""
     meta: Mapping[str, str] = MappingProxyType({})
@@ -109,7 +109,7 @@ def load_settings(
     `table` names the table of the file that has them, if it is your application's file.
 
     Raises:
-        ConfigError: a setting is missing, unknown, or makes no sense. The text names the source,
+        ConfigError: a setting is missing, unknown, or invalid. The text names the source,
             the setting, and what is allowed.
 
     """

@@ -1,4 +1,4 @@
-"""The snapshot of a member: whom it knew and how far it had counted, for the time after a restart.
+"""A member's snapshot file, which keeps known members, incarnation and clock across restarts.
 
 The file is a hint. Without it nothing is lost, but a restarted member needs a seed and its messages
 are accepted a little later. Records are appended, and the file is rewritten when it has become

@@ -211,7 +211,7 @@ async def test_a_block_that_fails_cancels_its_task(callers):
     task = asyncio.current_task()
     assert 0 == task.cancelling()
     manager = Manager()
-    with pytest.raises(TimeoutError):
+    with pytest.raises(TimeoutError):  # noqa: PT012 - the timeout starts inside the block
         async with asyncio.timeout(None) as timeout, callers.enter(manager.open()):
             timeout.reschedule(0)
             await asyncio.sleep(PATIENCE)

@@ -66,7 +66,7 @@ def parse_time(text: str) -> int:
     """Return a time in ISO 8601 as milliseconds since 1970; without a zone it is local time.
 
     Raises:
-        ValueError: the text is no such time.
+        ValueError: the text is not in this format.
 
     """
     try:

@@ -26,7 +26,7 @@ class Counter:
         return self.total
 
     def get(self) -> int:
-        """The total."""
+        """Return the total."""
         return self.total
 
 
@@ -60,7 +60,7 @@ class Dict(Generic[K, V]):
         return self.items.pop(key, None)
 
     def get(self, key: K) -> V | None:
-        """A key's value, or None."""
+        """Return a key's value, or None."""
         return self.items.get(key)
 
     def __contains__(self, key: K) -> bool:
@@ -109,7 +109,7 @@ class Queue(Generic[V]):
 
     @command
     def put(self, item: V) -> int:
-        """Add an item at the end; return how many there are."""
+        """Add an item at the end, and return the new length."""
         self.items.append(item)
         return len(self.items)
 

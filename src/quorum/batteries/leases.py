@@ -25,7 +25,7 @@ from quorum.machine.simple_types import record
 V = TypeVar("V")
 
 HISTORY_MAX: Final = 1024
-"""Changes that are kept for watchers. It is part of the state's rules, so it must not change."""
+"""The number of changes kept for watchers. All replicas must agree on it, so never change it."""
 
 
 class ChangesLost(QuorumError):
@@ -128,8 +128,9 @@ class Leases(Expiring, Generic[V]):
     ) -> tuple[int, list[Change[V]] | None]:
         """Return the revision to continue from, and the changes after a revision; None if lost.
 
-        This is the query of `Changes`. While only other keys change its result changes rarely, just
-        often enough that the watcher stays within the history. It has at most `limit` changes.
+        This is the query that `Changes` watches. It returns at most `limit` changes. If only keys
+        with other prefixes change, the result changes just often enough to keep the watcher within
+        the history.
         """
         if after is None:
             return self.revision, []

@@ -31,7 +31,7 @@ LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""
 
 TRUSTED: Final = 0.9
-"""The part of a lease that a holder relies on: clocks may differ by a tenth."""
+"""The fraction of a lease that its holder relies on, because clock rates may differ by 10 %."""
 
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
@@ -133,7 +133,7 @@ class _LockReference:
 
 
 def _until_answered(do: Any) -> Callable[..., Awaitable[Any]]:
-    """Repeat a command while no majority answers: an outage ends neither a wait nor a lease."""
+    """Retry a command while no majority answers, so that an outage does not fail the caller."""
 
     async def call(*args: object) -> Any:
         while True:
@@ -217,7 +217,7 @@ async def lead(
 
 
 async def _acquire(lock: _LockReference, holder: str, lease: float) -> tuple[int, float]:
-    """Wait until the lock is ours; return the token, and when we asked for it."""
+    """Acquire the lock; return the token and the time at which the request was sent."""
     while True:
         asked = trio.current_time()
         token, left = await lock.acquire(holder, lease)

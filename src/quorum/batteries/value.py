@@ -24,7 +24,7 @@ class Value(Generic[V]):
 
     @command
     def put(self, value: V) -> int:
-        """Set it; return the new version."""
+        """Store the value and return the new version."""
         self.value = value
         self.version += 1
         return self.version
@@ -38,9 +38,9 @@ class Value(Generic[V]):
         return True
 
     def get(self) -> V | None:
-        """The value."""
+        """Return the value."""
         return self.value
 
     def versioned(self) -> tuple[int, V | None]:
-        """Version and value, for `replace`."""
+        """Return the version and the value, for `replace`."""
         return self.version, self.value

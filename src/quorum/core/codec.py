@@ -1,4 +1,4 @@
-"""A run of entries as bytes: the same bytes on the wire and in the journal.
+"""The encoding of a run (consecutive log entries), which the wire and the journal share.
 
 The leader packs a run once, and followers write the bytes that they received. So `pack` and
 `unpack` both cache the bytes in `Entries.packed`.
@@ -32,7 +32,7 @@ ENTRIES_MAX = 1 << 20
 """The limit on entries in one run. It is far above any `Config.entries_max`."""
 
 PACKED_ENTRIES_MIN = 16
-"""A run of so many entries is long enough to leave its payloads packed when it is loaded."""
+"""Runs with at least this many entries keep their payloads packed when they are loaded."""
 
 MEMBERS_BYTES_MAX = 1 << 16
 """The size limit of a configuration, enough for hundreds of servers with their addresses."""
@@ -97,7 +97,7 @@ def unpack(data: bytes | memoryview) -> Entries:
 
 
 def pack_mark(mark: SnapshotMark) -> bytes:
-    """A snapshot's mark as bytes; ValueError if it does not fit."""
+    """Encode a snapshot's mark; raise ValueError if it does not fit."""
     members = mark.members.to_bytes()
     if len(members) > MEMBERS_BYTES_MAX:
         raise ValueError(f"a configuration of {len(members)} bytes; the limit: {MEMBERS_BYTES_MAX}")
@@ -144,7 +144,7 @@ def _pack(entries: Entries) -> bytes:
 
 
 def _runs(column: tuple[int, ...]) -> list[int]:
-    """Run-length encoding, flat: value, length, value, length ..."""
+    """Return the run-length encoding as a flat sequence: value, length, value, length ..."""
     if column.count(column[0]) == len(column):
         return [column[0], len(column)]
     return [number for value, same in groupby(column) for number in (value, len(tuple(same)))]

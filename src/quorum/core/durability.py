@@ -48,7 +48,7 @@ class DurabilityGate:
     _held: deque[tuple[Ticket, Send]] = field(factory=deque)
 
     def issue(self, last: Index, now: float, *, hard: bool) -> Ticket:
-        """A ticket for a `Persist` after which our log is durable up to `last`."""
+        """Return a ticket for a `Persist` that makes our log durable up to `last`."""
         self.issued += 1
         if hard:
             self.hard = self.issued
@@ -88,5 +88,5 @@ class DurabilityGate:
         return free
 
     def stalled_since(self) -> float:
-        """The start time of the oldest pending write; `inf` if there is none."""
+        """Return the start time of the oldest pending write; `inf` if there is none."""
         return self._writes[0].since if self._writes else float("inf")

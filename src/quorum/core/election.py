@@ -28,8 +28,8 @@ def election_timeout(state: State) -> None:
         become_follower(state, state.term, None, "no leader was heard")
         state.restart_election_timer()
         return
-    # A voter whose disk does not count yet asks as well. It cannot win, but the others learn where
-    # it is, so that their leader can send it the log.
+    # A voter whose server ID is not in the configuration yet campaigns too. It cannot win, but it
+    # makes itself known, so that the leader can send it the log.
     campaign(state, pre_vote=state.config.pre_vote or not may_lead)
 
 

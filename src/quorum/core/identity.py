@@ -1,9 +1,10 @@
-"""Identities of clusters and of data directories: whose votes and acknowledgements count.
+"""Cluster IDs and server IDs, which decide whose votes and acknowledgements count.
 
 Raft assumes that a server never forgets its vote or its log. A name does not ensure that: a server
 may restart under its name with an empty disk, and a cluster may be bootstrapped again under its
 name. So each data directory has a random server ID, each cluster has a cluster ID, and the
-configuration holds both. From these rules everything else follows:
+configuration holds both. Below, a "disk" is a data directory with its server ID, and a cluster is
+"founded" once its bootstrap is committed. There are five rules:
 
 1. **Bootstrap.** Servers with empty logs elect their first leader by name, as in the paper. It
    opens its term with a configuration that has the cluster ID and the server IDs of those that
@@ -111,8 +112,8 @@ def note_cluster(state: State) -> None:
 def found(state: State) -> None:
     """Append the configuration with all IDs, as the first leader of a cluster (rule 1).
 
-    It waits for the IDs of all voters, for an election timeout at most: then those of a majority
-    will do, and the others are added when they answer.
+    It waits up to one election timeout for the IDs of all voters. After that a majority is enough,
+    and the other IDs are added when their servers answer.
     """
     log, members = state.log, state.log.members
     state.founding = state.commit < state.term_start
@@ -143,8 +144,8 @@ def _new_cluster_id(state: State, ids: dict[NodeId, ServerId]) -> ClusterId:
 def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -> bool:
     """Return True if an answer comes from the disk that this leader replicates to (rule 3).
 
-    If that disk has been silent for an election timeout, the leader turns to the one that answers
-    now, and finds out anew what it has. Until then the other one is ignored.
+    If that disk has been silent for an election timeout, the leader switches to the disk that
+    answers now, and probes its log. Until then it ignores the new disk.
     """
     if peer.server_id == server_id:
         return True
@@ -165,7 +166,7 @@ def recognize(state: State, name: NodeId, peer: Progress, server_id: ServerId) -
 
 
 def on_entries_lost(state: State, name: NodeId, peer: Progress) -> None:
-    """Replicate anew to a disk that lacks entries which it has acknowledged."""
+    """Restart replication to a follower that has lost entries which it had acknowledged."""
     text = (
         f"finds that {name} lacks entries up to {peer.match} that it had acknowledged, and sends "
         f"them again. Was its data directory restored from a copy? That can lose committed writes: "
@@ -187,11 +188,11 @@ def _start_over(state: State, name: NodeId, server_id: ServerId) -> None:
 
 
 def update_server_ids(state: State) -> None:
-    """Have the configuration name the disks that answer, one step at a time (rule 3).
+    """Put the server IDs that answer into the configuration, one step at a time (rule 3).
 
-    A step needs the one before to be committed. The exceptions are voters that a joint
-    configuration adds: it cannot be committed before their disks are known, and the majority of the
-    old voters, which it needs as well, guards against two leaders that name different ones.
+    Each step waits until the previous one is committed. Voters that a joint configuration adds are
+    an exception, because it cannot be committed until their IDs are known. That is safe: it also
+    needs a majority of the old voters, so two leaders cannot commit different IDs.
     """
     members = state.log.members
     if not members.cluster_id or state.is_handing_over:

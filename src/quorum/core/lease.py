@@ -20,7 +20,7 @@ from quorum.core.state import State
 
 
 def promise(state: State, message: AppendEntries) -> float:
-    """Return until when, by the leader's clock, this follower votes for no other server."""
+    """Return the time, on the leader's clock, until which this follower grants no vote."""
     drift = state.config.lease_drift
     if drift is None:
         return float("-inf")
@@ -28,7 +28,7 @@ def promise(state: State, message: AppendEntries) -> float:
 
 
 def lease_end(state: State) -> float:
-    """Return until when no other server can be elected; minus infinity if that is not known.
+    """Return the time until which no other server can be elected; minus infinity if unknown.
 
     Leaders only. Before the first commit of its term a leader may not know what is committed, so
     its lease is of no use.

@@ -146,7 +146,7 @@ class Log:
                 newest.pop()
 
     def slice(self, start: Index, stop: Index) -> Entries:
-        """The run from `start` up to, not including, `stop`."""
+        """Return the run from `start` up to, not including, `stop`."""
         low, high = start - self.first, stop - self.first
         assert 0 <= low <= high <= len(self._terms), "a slice lies inside the log"
         if self._loaded is None:
@@ -162,7 +162,7 @@ class Log:
         )
 
     def size(self, start: Index, stop: Index) -> int:
-        """Payload bytes from `start` up to, not including, `stop`."""
+        """Return the payload bytes from `start` up to, not including, `stop`."""
         if self._loaded is not None:
             loaded = self._loaded.cut(start - self.first, stop - self.first)
             return loaded.size + sum(map(len, self._appended(start, stop)))
@@ -186,9 +186,9 @@ class Log:
         return stop
 
     def agreement(self, entries: Entries) -> Index:
-        """The last index of the run up to which this log has the same entries (Log Matching).
+        """Return the last index up to which this log matches the run (Log Matching).
 
-        `entries.first - 1` when already its first entry differs or is missing.
+        The result is `entries.first - 1` if even the first entry differs or is missing.
         """
         low = entries.first - self.first
         mine = self._terms[low : low + len(entries.terms)]
@@ -199,10 +199,10 @@ class Log:
         return entries.first - 1 + same
 
     def last_within(self, index: Index, term: Term) -> Index:
-        """The highest index, at most `index`, whose term is at most `term`.
+        """Return the highest index, at most `index`, whose term is at most `term`.
 
-        Terms never fall along a log, so an entry of a higher term, and all after it, cannot be
-        what the other log has at that place: a whole term is skipped in one round trip (§5.3).
+        Terms never decrease along a log, so no entry of a higher term can match the other log. This
+        skips a whole term in one round trip (§5.3).
         """
         if index < self.first:
             return index  # the entry was compacted, so its term is unknown

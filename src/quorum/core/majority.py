@@ -16,7 +16,7 @@ Number = TypeVar("Number", int, float)
 
 
 def reached(members: Members, values: Mapping[NodeId, Number], absent: Number) -> Number:
-    """The highest value that a majority (of both sets, when joint) has reached.
+    """Return the highest value that a majority (of both sets, when joint) has reached.
 
     A voter that is missing from `values` counts as `absent`. Without voters the result is `absent`.
     """

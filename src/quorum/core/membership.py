@@ -61,9 +61,9 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
 
 
 def _can_count_majority(state: State, voters: tuple[NodeId, ...]) -> bool:
-    """Return whether these voters have a majority without present voters whose disks do not count.
+    """Return whether these voters have a majority without those whose server IDs do not count.
 
-    Such a disk is named only after the change is committed, so the change must not depend on it.
+    Their IDs are added only after the change is committed, so the change must not depend on them.
     """
     present = state.log.members.voters
     lost = [name for name, peer in state.peers.items() if name in present and not peer.counts]
@@ -79,7 +79,7 @@ def _largest_size(members: Members) -> int:
 
 
 def _towards(old: Members, new: Members) -> Members:
-    """The configuration that leads from `old` to `new`: joint, unless the voters stay the same."""
+    """Return the next configuration from `old` to `new`; it is joint if the voters differ."""
     addresses = {**dict(old.addresses), **dict(new.addresses)}
     outgoing = () if new.voters == old.voters else old.voters
     learners = tuple(name for name in new.learners if name not in new.voters)

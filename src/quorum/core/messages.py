@@ -109,7 +109,7 @@ class Entries:
             yield self.first + place, self.payloads[place]
 
     def slice(self, start: Index, stop: Index) -> Entries:
-        """The part from index `start` up to, not including, index `stop`."""
+        """Return the part from index `start` up to, not including, index `stop`."""
         if start == self.first and stop == self.first + len(self.terms):
             return self
         low, high = start - self.first, stop - self.first
@@ -203,9 +203,10 @@ class Members:
         return name in self.voters or name in self.outgoing
 
     def counts(self, name: NodeId, server_id: ServerId) -> bool:
-        """Return whether this is the disk whose answers count for this voter.
+        """Return whether answers from this server ID count for this voter.
 
-        Before the bootstrap, and after `quorum.recover`, no disk is named yet, and all count.
+        Before the bootstrap, and after `quorum.recover`, the configuration has no server IDs, so
+        any ID counts.
         """
         return not self.server_ids or (name, server_id) in self.server_ids
 
@@ -219,7 +220,7 @@ class Members:
         return self.is_voter(name) and (is_added or self.counts(name, server_id))
 
     def to_bytes(self) -> bytes:
-        """The payload of a `Kind.MEMBERS` entry: canonical JSON, readable in a journal's dump."""
+        """Return the payload of a `Kind.MEMBERS` entry, which is canonical JSON."""
         fields = {
             "addresses": self.addresses,
             "cluster_id": self.cluster_id,

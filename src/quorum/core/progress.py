@@ -35,7 +35,7 @@ class Progress:
     """The leader's round when this peer was added. Replies to earlier rounds belong to a
     previous membership of the peer, and are ignored."""
     contact: float
-    """When it last answered, in seconds."""
+    """The time of its last answer, in seconds."""
     match: Index = 0
     """The highest entry known to be durable there (matchIndex)."""
     match_round: int = 0
@@ -55,11 +55,11 @@ class Progress:
     """REPLICATE: the last index of each message that is not answered yet, and its bytes."""
     inflight_bytes: int = 0
     goal: Index = 0
-    """A joining learner: where our log ended when its round of catching up began; 0: not begun."""
+    """For a joining learner, our last index when its catch-up round began; 0 before the first."""
     goal_set: float = 0.0
     """The time at which that round began."""
     caught_up: bool = False
-    """A joining learner: its last round took less than an election timeout."""
+    """True if a joining learner's last round took less than an election timeout."""
     version: int = 0
     """The highest version of commands that its machine understands; 0: it has not said so yet."""
     snapshot: Index = 0
@@ -67,7 +67,7 @@ class Progress:
     snapshot_round: int = -1
     """The round in which that snapshot arrived. Rejections up to this round are out of date."""
     server_id: ServerId = ""
-    """The disk that answers, or the one of the configuration as long as none has."""
+    """The peer's server ID: from its replies, or from the configuration until it has replied."""
     counts: bool = True
     """True if its answers count for majorities (see `quorum.core.identity`)."""
 
@@ -116,7 +116,7 @@ class Progress:
         self._forget_inflight()
 
     def await_snapshot(self, index: Index) -> None:
-        """A snapshot up to `index` is on its way."""
+        """Record that a snapshot up to `index` is being sent."""
         self.mode = Mode.SNAPSHOT
         self.snapshot = index
         self._forget_inflight()

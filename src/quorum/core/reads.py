@@ -44,7 +44,7 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
 
 
 def leased_index(state: State) -> tuple[Index, float]:
-    """Return the index for reads under the lease, and until when they need not wait for anything.
+    """Return the read index under the lease, and the time until which it is valid.
 
     The lease stands for steps 1 and 3. The answer is valid until the next step.
     """
@@ -53,7 +53,7 @@ def leased_index(state: State) -> tuple[Index, float]:
 
 
 def _begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
-    """Steps 1 and 2, on the leader; step 3 begins at the end of the step."""
+    """Do steps 1 and 2 on the leader. Step 3 begins at the end of `Raft.step`."""
     if state.commit < state.term_start:
         state.early_reads.append(asker)
         return

@@ -121,7 +121,7 @@ def _truncate(state: State, start: Index) -> None:
 def on_append_reply(
     state: State, sender: NodeId, reply: AppendReply, server_id: ServerId = ""
 ) -> None:
-    """The leader's side of the answer, for an answer of our own term."""
+    """Handle a follower's reply in our own term (Figure 2, Leaders)."""
     peer = state.peers.get(sender)
     if peer is None or not state.is_leader or not peer.since <= reply.round <= state.round:
         return  # not from a peer, or it answers no message that was sent since the peer was added
@@ -171,7 +171,7 @@ def advance_commit(state: State) -> None:
 
 
 def replicate(state: State) -> None:
-    """Send every follower what it lacks, as far as its window goes; heartbeats where due."""
+    """Send each follower the entries that fit into its window, or a heartbeat if one is due."""
     notice = state.now >= state.commit_notice
     awaited = state.reads[-1].round if state.reads else 0  # by the newest read
     if state.beat:

@@ -54,7 +54,7 @@ def _step_down(state: State) -> None:
 def become_leader(state: State) -> None:
     """Become leader: append a no-op entry (§8) and send it to all peers.
 
-    The first leader of a cluster opens it with the configuration instead (`identity.found`).
+    The first leader of a cluster begins its term with the configuration instead (`identity.found`).
     """
     assert state.gate.hard <= state.gate.persisted, "a leader's own vote is durable"
     state.role = Role.LEADER
@@ -95,7 +95,7 @@ def on_part_received(state: State, peer: NodeId) -> None:
 
 
 def quorum_contact(state: State) -> float:
-    """The latest moment at which a majority had been in contact with us, the leader."""
+    """Return the latest time at which a majority was in contact with this leader."""
     contacts = {name: peer.contact for name, peer in state.peers.items() if peer.counts}
     contacts[state.id] = state.now
     return reached(state.log.members, contacts, float("-inf"))

@@ -161,9 +161,9 @@ class State:
 
     # Readiness (see `readiness`)
     answered: dict[NodeId, float] = field(factory=dict)
-    """When each voter last answered a request for its vote."""
+    """The time at which each voter last answered a RequestVote."""
     warned: dict[str, float] = field(factory=dict)
-    """When each kind of warning was last given."""
+    """The time at which each kind of warning was last logged."""
     removed: bool = False
     """Another server has committed a configuration without us."""
     caught_up: bool = False
@@ -267,7 +267,7 @@ class State:
         return first
 
     def note_unsaved(self, run: Entries) -> None:
-        """A run was appended in this step."""
+        """Record that a run was appended in this step."""
         if self.unsaved is None:
             self.unsaved, self.run = run.first, run
 
@@ -297,7 +297,7 @@ class State:
         self.out.append(Refuse(tag, reason, leader if leader != self.id else None))
 
     def warn(self, event: str, text: str) -> None:
-        """Have a warning logged, unless one of this kind was logged recently."""
+        """Emit a warning, unless one of this kind was emitted recently."""
         if self.now >= self.warned.get(event, float("-inf")) + WARNING_SECONDS:
             self.warned[event] = self.now
             self.out.append(Report(event, text))
@@ -317,7 +317,7 @@ class State:
         self.election_deadline = self.now + timeout + timeout * self.random.random()
 
     def stamp(self) -> int:
-        """Cluster time, in milliseconds; leaders only."""
+        """Return the cluster time in milliseconds. Only leaders may call this."""
         elapsed = int((self.now - self.clock_origin) * 1000)
         return max(self.log.last_stamp, min(self.clock_base + elapsed, STAMP_MAX))
 

@@ -32,12 +32,12 @@ class Statistics:
     members: Members
     members_index: Index
     match: tuple[tuple[NodeId, Index], ...]
-    """When leading: how far each follower's log is known to equal ours."""
+    """On a leader, the matchIndex of each follower."""
     contacts: tuple[tuple[NodeId, float], ...]
-    """When leading: when each follower last answered, on the clock of `step`."""
+    """On a leader, the time of each follower's last answer, on the clock of `step`."""
     lease_end: float
-    """When leading with leases (`Config.lease_drift`): until when reads need no messages, on the
-    same clock; minus infinity without a lease."""
+    """The end of the leader's lease (`Config.lease_drift`), on the clock of `step`; minus infinity
+    without a lease."""
     uncommitted_bytes: int
     version: int
     """The state machine version of the newest committed entry or snapshot."""

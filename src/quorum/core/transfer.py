@@ -46,7 +46,7 @@ def pursue(state: State, transfer: Transfer) -> None:
 
 
 def is_ready(state: State, transfer: Transfer) -> bool:
-    """Return whether the target's log "matches the leader's", and will go on to do so.
+    """Return whether the target's log "matches the leader's", and no further entry is due.
 
     A joint configuration is followed by another entry, without which the target would lose.
     """

@@ -15,7 +15,7 @@ _SCALARS: Final = frozenset({int, str, bytes, bool, type(None)})
 _SEQUENCES: Final = (list, tuple, deque)
 
 _BYTES_PER_VALUE: Final = 1024
-"""So many bytes of a string take about as long to serialize as one small value."""
+"""This many bytes of a string take about as long to serialize as one small value."""
 
 
 @cache

@@ -34,9 +34,9 @@ _CONSTANTS: Final = {_NONE: None, _TRUE: True, _FALSE: False}
 
 
 def encode(value: object, *, bytes_max: int) -> bytes:
-    """The value as bytes; ValueError if it is not plain, too deep, or above `bytes_max`.
+    """Encode a value; raise ValueError if it is not plain, too deep, or above `bytes_max`.
 
-    Subclasses are not plain: what comes back would be of another type.
+    Instances of subclasses are not plain, because they would be decoded as their base class.
     """
     writer = _Writer(bytes_max)
     writer.value(value, DEPTH_MAX)

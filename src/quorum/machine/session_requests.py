@@ -6,8 +6,8 @@ All numbers are little-endian. `below` says that the client has the results of a
 lower sequence numbers. An OPEN has zeros there and its payload is the time to live that it asks
 for, in milliseconds, as u64; only an OPEN and a COMMAND have a payload.
 
-The first byte of the magic occurs in no UTF-8 text and starts no CBOR item, the last is the
-format's version. A command of one's own that starts with it needs an envelope.
+The first byte of the magic occurs in no UTF-8 text and starts no CBOR item. Its last byte is the
+format's version. An application's command that starts with the magic must be sent in an envelope.
 """
 
 from __future__ import annotations
@@ -58,12 +58,12 @@ def command_request(session: int, sequence: int, below: int, command: bytes) -> 
 
 
 def close_request(session: int) -> bytes:
-    """End a session; answered by None, also if it has ended before."""
+    """Encode a request to close a session. Its result is None, even if the session has ended."""
     return _header(Request.CLOSE, session, 0, 0)
 
 
 def parse(data: bytes) -> tuple[Request, int, int, int]:
-    """The request, session, sequence and `below` of an envelope; the rest of it is the payload.
+    """Return the request type, session, sequence number and `below` of an envelope.
 
     Raise ValueError if the envelope is malformed or its fields are inconsistent.
     """
@@ -88,7 +88,7 @@ def parse(data: bytes) -> tuple[Request, int, int, int]:
         case _:
             raise ValueError(f"there is no request {kind}")
     if not sound:
-        raise ValueError(f"the fields of this {Request(kind).name} do not go together")
+        raise ValueError(f"the fields of this {Request(kind).name} are inconsistent")
     return Request(kind), session, sequence, below
 
 

@@ -57,7 +57,7 @@ class Row:
 
 @frozen
 class Image:
-    """The table."""
+    """The decoded session table."""
 
     limits: Limits
     clock: int
@@ -66,7 +66,7 @@ class Image:
 
 
 def pack(image: Image) -> bytes:
-    """The table as bytes."""
+    """Encode the table."""
     limits = image.limits.named().values()
     parts = [_HEAD.pack(*limits, image.clock, len(image.rows))]
     for row in image.rows:

@@ -126,10 +126,11 @@ class Sessions:
     acknowledgements from clients keep the usual size far lower.
 
     A result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
-    `Failed`, or a list, tuple or dict of them. Another one, or a larger one, is replaced by a
-    `WithoutResult`, the same on every replica; of a `Failed` the beginning of its reason is kept.
+    `Failed`, or a list, tuple or dict of them. Any other result, and any that is too large, is
+    replaced by a `WithoutResult`, the same on every replica. A `Failed` that is too large keeps the
+    beginning of its reason.
 
-    `len(sessions)` is how many there are now.
+    `len(sessions)` is the number of open sessions.
     """
 
     def __init__(
@@ -168,7 +169,7 @@ class Sessions:
         self._sessions: OrderedDict[int, _Session] = OrderedDict()
         """Sessions by ID, least recently active first."""
         self._deadlines: list[tuple[int, int]] = []
-        """A heap of times and ids: no session ends before the time that it has here."""
+        """A heap of (time, session ID). A session expires at that time or later."""
 
     def __len__(self) -> int:
         return len(self._sessions)

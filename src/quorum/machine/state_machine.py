@@ -42,7 +42,7 @@ class StateMachine(Protocol):
         ...
 
     def snapshot(self) -> SnapshotData:
-        """The whole state, such that `restore` on an empty machine makes an equal one.
+        """Return the whole state, from which `restore` can rebuild an equal state machine.
 
         Nothing is applied until this returns, so it should be quick. A large state is returned as
         an iterator of chunks, a generator for instance, which is consumed in a worker thread while
@@ -109,7 +109,7 @@ def check_methods(machine: StateMachine) -> None:
 
 
 def machine_version(machine: StateMachine) -> int:
-    """The highest version of commands that a machine understands."""
+    """Return the highest version of commands that a machine understands."""
     return machine.version if isinstance(machine, Versioned) else 1
 
 
@@ -208,6 +208,6 @@ def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:
 
 
 def snapshot_bytes(machine: StateMachine) -> bytes:
-    """The snapshot of a machine in one piece."""
+    """Return the snapshot of a machine in one piece."""
     data = machine.snapshot()
     return data if isinstance(data, bytes) else b"".join(data)

@@ -45,8 +45,8 @@ BODY_BYTES_MAX = 16 << 20
 """Size of a request or a reply."""
 
 Serve: TypeAlias = Callable[[Connection, tuple[str, ...] | None], Awaitable[None]]
-"""Serves one client. The names are those in its certificate, of which one must be a member's;
-None if the client needs no further check."""
+"""Serves one client. It gets the names in the client's certificate, and must check that one belongs
+to a member. It gets None if the client is already authorized."""
 
 
 class ClientPort:

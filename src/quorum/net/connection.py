@@ -55,8 +55,8 @@ CHECK_SECONDS = 1.0
 """Seconds between two calls of `Connection.check`."""
 
 SILENT_CHECKS_MAX = 3
-"""Checks in a row without a received byte after which a connection counts as broken. Checks are
-counted, not seconds, so that a process that was suspended reads first what has arrived."""
+"""A connection is broken after this many consecutive checks without received data. Counting checks
+instead of seconds lets a suspended process read its pending data first."""
 
 KEEPALIVE = frame(b"")
 """An empty frame, which readers skip."""
@@ -125,7 +125,7 @@ class Connection:
             self._nursery.start_soon(self._drain, memoryview(data)[sent:])
 
     async def wait_room(self, size: int) -> None:
-        """Wait until `send` takes so many bytes without dropping any; this is no checkpoint."""
+        """Wait until `send` can take this many bytes without dropping any. Not a checkpoint."""
         while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
             await self._senders.park()
 
@@ -199,7 +199,7 @@ class Connection:
 async def greet(
     stream: Stream, ours: Hello, *, limit: int, magic: bytes = MAGIC
 ) -> tuple[Hello, FrameReader]:
-    """The dialler's side of the handshake; `limit` is for the frames that follow.
+    """Do the dialler's side of the handshake. `limit` applies to the frames that follow.
 
     `magic` is empty where it was sent before. Raise `WrongCluster` if the other end belongs to
     another cluster.
@@ -217,7 +217,7 @@ async def greet(
 async def welcome(
     stream: Stream, ours: Hello, *, limit: int, names: Collection[str] | None = None
 ) -> tuple[Hello, FrameReader]:
-    """The acceptor's side of the handshake.
+    """Do the acceptor's side of the handshake.
 
     With TLS, `names` are those in the peer's certificate, and the magic was already read.
 
@@ -256,7 +256,7 @@ async def read_magic(stream: trio.SocketStream, limit: int) -> bytes:
 
 
 async def read_bodies(stream: trio.abc.Stream, reader: FrameReader) -> list[bytes]:
-    """The bodies of the next frames, at least one; ProtocolError at the end of the stream."""
+    """Return at least one frame body; raise ProtocolError at the end of the stream."""
     while True:
         bodies = reader.feed(await _receive_some(stream) or _cut())
         if bodies:
@@ -268,7 +268,7 @@ def _cut() -> NoReturn:
 
 
 async def _receive_some(stream: trio.abc.Stream, most: int = READ_BYTES) -> bytes:
-    """Read, from either kind of stream; ConnectionError when it breaks."""
+    """Read from a plain or TLS stream; raise ConnectionError if it is broken."""
     try:
         return bytes(await stream.receive_some(most))
     except trio.BrokenResourceError as error:

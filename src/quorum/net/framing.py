@@ -21,7 +21,7 @@ _FRAME = struct.Struct("<II")
 
 
 def frame(body: bytes) -> bytes:
-    """A body with its length and checksum, ready to be sent."""
+    """Return a frame: the body with its length and checksum."""
     return _FRAME.pack(len(body), zlib.crc32(body)) + body
 
 
@@ -39,7 +39,7 @@ class FrameReader:
 
     @property
     def missing(self) -> int:
-        """Bytes that can be read without taking any that follow the next frame; at least one."""
+        """The number of bytes (at least 1) that can be read without passing the frame's end."""
         have = len(self._buffer)
         if have < _FRAME.size:
             return _FRAME.size - have

@@ -60,11 +60,11 @@ class Link(Protocol):
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Carry messages until cancelled; `started` once the others can reach this server."""
+        """Carry messages until cancelled. Report `started` once peers can reach this server."""
         ...
 
     def send(self, sends: Sequence[Send]) -> None:
-        """Send these, in order for each peer, as far as there is room. Never blocks."""
+        """Send messages in order for each peer, and drop those without room. Never blocks."""
         ...
 
     async def send_snapshot(

@@ -38,7 +38,7 @@ class MemoryNetwork:
         self._cut: dict[tuple[NodeId, NodeId], None] = {}
 
     def link(self, id: NodeId) -> MemoryLink:
-        """The link of this server: always the same one, also after its server was restarted."""
+        """Return a server's link, which stays the same when the server restarts."""
         return self._links.setdefault(id, MemoryLink(self, id))
 
     def cut(self, source: NodeId, target: NodeId) -> None:
@@ -61,7 +61,7 @@ class MemoryNetwork:
         return self.loss > 0.0 and self._random.random() < self.loss
 
     def reach(self, source: NodeId, target: NodeId) -> MemoryLink | None:
-        """The link at the other end, if something sent now would arrive."""
+        """Return the target's link if it is reachable now."""
         link = self._links.get(target)
         if link is None or link.receiver is None or (source, target) in self._cut:
             return None
@@ -109,7 +109,7 @@ class MemoryLink:
         return self.receiver.identity if self.receiver is not None else ANONYMOUS
 
     def _reach(self, name: NodeId) -> MemoryLink | None:
-        """The link at the other end, unless it cannot be reached or is of another cluster."""
+        """Return the peer's link, unless it is unreachable or belongs to another cluster."""
         peer = self._network.reach(self.id, name)
         if peer is None or peer.identity.cluster_id == self.identity.cluster_id:
             return peer

@@ -35,7 +35,7 @@ class Peer:
     checks: int = 0
     """Attempts left to find out whether the peer's process has stopped."""
     logged_error: str = ""
-    """The newest reason in the log why this peer cannot be reached."""
+    """The last logged reason why this peer is unreachable."""
     waiting: deque[bytes] = field(factory=deque)
     """Frames to be sent when there is a connection."""
     _waiting_bytes: int = 0

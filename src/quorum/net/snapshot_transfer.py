@@ -81,7 +81,7 @@ class ResumeCache:
         self.kept: Partial | None = None
 
     def put(self, partial: Partial) -> None:
-        """Keep this one, and discard the one before."""
+        """Keep this partial snapshot, and discard the previous one."""
         self.clear()
         self.kept = partial
 
@@ -120,7 +120,7 @@ async def send(
     due = trio.current_time()
     for offset in range(start, max(total, 1), step):
         piece = await snapshot.read(offset, step)
-        with _fail_after(STALL_MAX, "the receiver reads no more"):
+        with _fail_after(STALL_MAX, "the receiver has stopped reading"):
             await stream.send_all(frame(encode_chunk(SnapshotChunk(offset, total, piece))))
         if rate is not None:
             due = max(due, trio.current_time() - 1) + len(piece) / rate
@@ -142,11 +142,11 @@ async def receive(
     identity: Identity = ANONYMOUS,
 ) -> None:
     """Receive, save and acknowledge a snapshot. Keep the partial data if the transfer fails."""
-    with _fail_after(STALL_MAX, "the sender sends no more"):
+    with _fail_after(STALL_MAX, "the sender has stopped sending"):
         bodies = await read_bodies(stream, reader)
     message = _announced(bodies.pop(0))
     if bodies or reader.buffered:
-        raise ProtocolError("the sender did not wait to hear where to begin")
+        raise ProtocolError("the sender left before it got the resume offset")
     receiver.received((Received(sender, message, identity),))
     mark = message.mark
     partial = resume_cache.take(sender, mark)
@@ -172,11 +172,11 @@ async def _agreed_start(
     stream: trio.abc.Stream, reader: FrameReader, snapshot: StoredSnapshot
 ) -> int:
     """Return the resume offset: the receiver's size if its digest matches, or else 0."""
-    with _fail_after(STALL_MAX, "the receiver does not say where to begin"):
+    with _fail_after(STALL_MAX, "the receiver sent no valid resume offset"):
         bodies = await read_bodies(stream, reader)
     offer = decode_chunk(bodies[0])
     if len(bodies) > 1 or len(offer.data) != _DIGEST_BYTES:
-        raise ProtocolError("the receiver does not say where to begin")
+        raise ProtocolError("the receiver sent no valid resume offset")
     if not 0 < offer.offset < snapshot.size:
         return 0
     digest = sha256()
@@ -200,7 +200,7 @@ async def _collect(
     total: int | None = None
     while total is None or partial.data.size < total:
         if not bodies:
-            with _fail_after(STALL_MAX, "the sender sends no more"):
+            with _fail_after(STALL_MAX, "the sender has stopped sending"):
                 bodies = await read_bodies(stream, reader)
         chunk = decode_chunk(bodies.pop(0))
         if total is None:

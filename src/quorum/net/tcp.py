@@ -237,7 +237,7 @@ class TcpLinks:
         return listeners
 
     async def _serve(self, raw: trio.SocketStream) -> None:
-        """One accepted connection, from its first byte to its last. Never raises."""
+        """Serve one accepted connection until it ends. Never raises."""
         if await self.clients.take(raw):
             return
         if self._accepted >= CONNECTIONS_MAX:
@@ -257,7 +257,7 @@ class TcpLinks:
                 stream, hello, reader = await self._welcome(raw)
             caller = hello.sender
             if caller == self.id:
-                raise ProtocolError("it has our own name: give every server another one")
+                raise ProtocolError("it has our own name: give each server a unique name")
             if hello.purpose is Purpose.SNAPSHOT:
                 await self._receive_snapshot(stream, reader, hello)
             else:
@@ -361,9 +361,9 @@ class TcpLinks:
             self._nursery.start_soon(self._dial, peer)
 
     async def _dial(self, peer: Peer) -> None:
-        """Connect while there is no connection and a reason for one, and use the connection.
+        """Connect to a peer whenever a connection is needed, and use that connection.
 
-        The reasons are frames that wait, and the question whether the peer's process has stopped.
+        One is needed to send queued frames, or to check whether the peer's process has stopped.
         """
         backoff = BACKOFF_MIN
         while not peer.connections and (peer.waiting or peer.checks):

@@ -40,7 +40,7 @@ class Tls:
     """
 
     certificate: str | PathLike[str]
-    """This server's certificate, followed by those between it and the authority."""
+    """This server's certificate, followed by any intermediate certificates."""
     key: str | PathLike[str]
     """Its private key, not encrypted. Only the server should be able to read the file."""
     authority: str | PathLike[str]

@@ -118,7 +118,7 @@ _CHUNK_BODY = struct.Struct("<BBQQ")
 
 
 def encode(message: Message) -> bytes:
-    """The body of a message's frame; ProtocolError if a field does not fit its place."""
+    """Encode a message as a frame body; raise ProtocolError if a field overflows."""
     try:
         return _encode(message)
     except (struct.error, ValueError) as error:
@@ -281,11 +281,11 @@ _READERS: dict[int, Callable[[bytes], Message]] = {
 
 
 def encode_hello(hello: Hello) -> bytes:
-    """The body of a handshake's frame; ProtocolError if a name is longer than allowed."""
+    """Encode a handshake as a frame body; raise ProtocolError if a name is too long."""
     ids = hello.identity.server_id, hello.identity.cluster_id, hello.identity.proposed_id
     texts = [text.encode() for text in (hello.cluster, hello.sender, *ids)]
     if max(map(len, texts)) > NAME_BYTES_MAX or not all(texts[:2]):
-        raise ProtocolError(f"a name is of 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
+        raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
     lengths = map(len, texts)
     return _HELLO_BODY.pack(hello.version, _HELLO, hello.purpose, *lengths) + b"".join(texts)
 
@@ -296,7 +296,7 @@ def is_hello(data: bytes) -> bool:
 
 
 def decode_hello(data: bytes, *, ours: Hello) -> Hello:
-    """The handshake in this body.
+    """Decode a handshake.
 
     Raise ProtocolError if it is invalid, and `WrongCluster` if its sender belongs to another
     cluster than we do, or speaks another version.
@@ -340,13 +340,13 @@ def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
 
 
 def encode_chunk(chunk: SnapshotChunk) -> bytes:
-    """The body of a chunk's frame."""
+    """Encode a chunk as a frame body."""
     assert len(chunk.data) <= CHUNK_BYTES_MAX, "a chunk has a limit"
     return _CHUNK_BODY.pack(VERSION, _CHUNK, chunk.offset, chunk.total) + chunk.data
 
 
 def decode_chunk(data: bytes) -> SnapshotChunk:
-    """The chunk in this body; ProtocolError for any other bytes, or one that overruns its total."""
+    """Decode a chunk; raise ProtocolError if it is malformed or exceeds its total size."""
     if len(data) < _CHUNK_BODY.size or data[0] != VERSION or data[1] != _CHUNK:
         raise ProtocolError("this is not a chunk of a snapshot")
     _, _, offset, total = _CHUNK_BODY.unpack_from(data)

@@ -26,7 +26,7 @@ __all__ = [
 ]
 
 CHUNK_BYTES = 1 << 20
-"""Snapshots are read from a storage in chunks of so many bytes."""
+"""Snapshots are read from a storage in chunks of this many bytes."""
 
 SPARE_SNAPSHOTS_MAX = 2
 """The number of snapshots kept in addition to the current one: the newest local snapshot and a

@@ -34,9 +34,9 @@ class _Inode:
         self.content = bytearray(content)
         """The bytes that a program reads."""
         self.durable = bytearray(content)
-        """The bytes on the disk if it got nothing of the data whose sync failed."""
+        """The bytes on the disk if none of the data of failed syncs reached it."""
         self.durable_with_lost = bytearray(content)
-        """The bytes on the disk if it got all of that data."""
+        """The bytes on the disk if all data of failed syncs reached it."""
         self.pending: _Writes = []
         """Writes that were not synced."""
 

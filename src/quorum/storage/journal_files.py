@@ -162,7 +162,7 @@ class JournalFiles:
     def trim(self, order: Trim) -> bool:
         """Durably make a local snapshot the current one; return False if it is outdated.
 
-        Then `delete_unneeded` has work to do.
+        Call `delete_unneeded` afterwards.
         """
         if self._outline.overtook(order):
             return False

@@ -50,15 +50,16 @@ from quorum.storage.worker_thread import Job, WorkerThread
 T = TypeVar("T")
 
 SHORT_SECONDS = 1e-3
-"""The event loop waits for a write and sync that is expected to take less: to be woken by the
-thread takes 100 to 400 µs when the processors are busy. It never waits for more than twice this."""
+"""The event loop blocks for a write and sync that is expected to be faster than this, because a
+wake-up from the thread takes 100 to 400 µs on busy processors. It blocks for at most twice this
+time."""
 
 SHORT_ENTRIES = 32
-"""For a write of more entries it does not wait: their callers have other work for it."""
+"""The loop never blocks for a write of more entries, because it then has other work to do."""
 
 PROBE_WRITES = 64
-"""One of so many writes is waited for although writes take longer, up to ten times `SHORT_SECONDS`:
-measured durations include the time in which the thread waits for the interpreter."""
+"""While writes seem slow (up to ten times `SHORT_SECONDS`), the loop still blocks for one in this
+many. That corrects the estimate, which otherwise includes the thread's wait for the GIL."""
 
 CLOSE_SECONDS_MAX = 10.0
 """Seconds that `close` waits for a pending write. After that the thread closes the files itself."""

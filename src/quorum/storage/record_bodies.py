@@ -69,7 +69,7 @@ Body: TypeAlias = Opening | Write
 
 
 def pack_opening(opening: Opening) -> bytes:
-    """An opening as bytes; ValueError if a name is too long."""
+    """Encode an opening record; raise ValueError if a name is too long."""
     outline, founded = opening.outline, opening.founded.to_bytes()
     return b"".join(
         (
@@ -88,7 +88,7 @@ def pack_opening(opening: Opening) -> bytes:
 
 
 def pack_write(orders: Sequence[Persist]) -> list[bytes]:
-    """A batch as the parts of a body: the newest term and vote, then each reset and entries."""
+    """Encode a batch as parts of a body: the newest term and vote, then resets and entries."""
     newest = orders[-1]
     parts = [_WRITE_HEAD.pack(_WRITE, newest.term), _pack_name(newest.vote)]
     for order in orders:
@@ -100,7 +100,7 @@ def pack_write(orders: Sequence[Persist]) -> list[bytes]:
 
 
 def pack_trim(order: Trim, *, term: Term, vote: NodeId | None) -> bytes:
-    """A trim as bytes, with the hard state as it is."""
+    """Encode a trim together with the current hard state."""
     trim = _TRIM_HEAD.pack(order.first, order.base_term) + pack_mark(order.mark)
     head = _WRITE_HEAD.pack(_WRITE, term), _pack_name(vote)
     return b"".join((*head, *_operation(_TRIM, trim)))

@@ -12,13 +12,13 @@ earlier use, or that follows a lost record, does not continue the chain, even if
 correct. `file size` is the size that the file had on disk before the record was written, so a file
 that was cut later is noticed.
 
-All bytes behind the last record are zero: the writer fills space with zeros before it uses it. So a
+All bytes after the last record are zero: the writer fills space with zeros before it uses it. So a
 torn write can be recognized: the file ends inside the record, its END byte is missing, or a whole
 disk sector of it is still zero. Such a record was never acknowledged, and recovery drops it. If the
-checksum of a record is wrong without any of these signs, or if something else than zeros follows,
+checksum of a record is wrong without any of these signs, or if anything other than zeros follows,
 then acknowledged data is damaged, and recovery must not drop anything (Alagappan et al., FAST
 2018). One case stays ambiguous: if the last record is damaged and one of its sectors contains only
-zeros, recovery takes it for a torn write.
+zeros, recovery treats it as a torn write.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Record:
     start: int
     """Offset of its first byte in the file."""
     stop: int
-    """Offset behind its last byte."""
+    """The offset just after its last byte."""
     body: memoryview
     chain_end: ChainEnd
     """The end of the chain if this is its last record."""
@@ -80,7 +80,7 @@ class Record:
 
 
 class Tail(Enum):
-    """The state of the bytes behind the last record of a segment."""
+    """The state of the bytes after the last record of a segment."""
 
     CLEAN = "nothing"
     TORN = "a write that a crash interrupted; it was never acknowledged"
@@ -127,7 +127,7 @@ def read_record(data: bytes, start: int) -> Record | None:
 
 
 def judge_tail(data: bytes, start: int, chain_end: ChainEnd) -> Tail:
-    """Judge the bytes from `start` on, where the last record that continues the chain ends."""
+    """Classify the bytes from `start` on, which follow the last record of the chain."""
     if data.count(0, start) == len(data) - start:
         return Tail.CLEAN
     if read_record(data, start) is not None or _chain_goes_on(data, start, chain_end):

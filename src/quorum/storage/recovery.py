@@ -43,7 +43,7 @@ class SegmentSummary:
 
 @frozen
 class LastRecord:
-    """The newest record of a journal. A failed sync, or a kill, can have kept it from the disk."""
+    """The newest record of a journal. After a failed sync or a kill it may not be durable."""
 
     start: int = 0
     """Its offset in the last segment."""
@@ -169,7 +169,7 @@ def _check_owner(segment: Segment, opening: Opening, *, node: NodeId, cluster: s
 
 
 def _replay(segment: Segment, opening: Record, recovery: Recovery) -> Record:
-    """Replay the records behind the opening; return the last record of the segment."""
+    """Replay the records after the opening; return the last record of the segment."""
     last = opening
     recovery.records += 1
     for record in chained_records(segment.data, opening.stop, opening.chain_end):
@@ -191,7 +191,7 @@ def _replay(segment: Segment, opening: Record, recovery: Recovery) -> Record:
 
 
 def _check_tail(final: Segment, recovery: Recovery) -> None:
-    """Check the bytes behind the last record of the last segment."""
+    """Check the bytes after the last record of the last segment."""
     stop = recovery.segments[-1].size
     if len(final.data) < recovery.file_size:
         what = f"it had {recovery.file_size} bytes or more; it was cut, or a later file is missing"

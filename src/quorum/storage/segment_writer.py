@@ -2,7 +2,7 @@
 
 Space is filled with zeros before it is used, for three reasons: a sync that does not change the
 file's size costs half as much (`benchmarks/journal.py`), a torn write can be recognized, and on a
-full disk a server can still store its term and vote. So there is always some reserved space behind
+full disk a server can still store its term and vote. So there is always some reserved space after
 the last record, and client commands cannot use the last part of it.
 """
 
@@ -27,7 +27,7 @@ class SegmentWriter:
     def __init__(
         self, file: File, *, offset: int, file_size: int, chain_end: ChainEnd, fill_bytes: int
     ) -> None:
-        """Continue a file behind `offset`; everything between there and `file_size` is zero.
+        """Continue a file at `offset`; everything between there and `file_size` is zero.
 
         `fill_bytes` is the number of zeros that are written ahead at a time. 0 means that neither
         these zeros nor records are synced.
@@ -46,7 +46,7 @@ class SegmentWriter:
         """Continue a segment that another process, or an earlier run, has written.
 
         The last record may be in the system's memory only: after a failed sync Linux keeps the data
-        in its page cache, takes it for written, and never writes it again (Rebello et al., ATC
+        in its page cache, marks it as written, and never writes it again (Rebello et al., ATC
         2020). So rewrite the last record and zero what follows, which also erases a torn write.
         """
         file = disk.reopen(path)
@@ -88,7 +88,7 @@ class SegmentWriter:
         return seconds
 
     def _reserve(self, stop: int, *, may_use_reserve: bool) -> int:
-        """Write zeros behind `stop` if there are too few; return the new size of the file."""
+        """Write zeros after `stop` if there are too few; return the new size of the file."""
         if not self._fill_bytes:
             return stop
         reserve = self._fill_bytes // 4

@@ -24,7 +24,7 @@ from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import Disk, File, Source, finish
 
 SNAPSHOT_SYNC_BYTES = 16 << 20
-"""A snapshot is synced after so many bytes, so that the log's syncs never wait for more."""
+"""A snapshot is synced after this many bytes, so that the log's syncs never wait for more."""
 
 _MAGIC = b"QSNP"
 _VERSION = 2

@@ -49,7 +49,7 @@ class Job(Generic[T]):
     async def result(self) -> T:
         """Wait for the call; return its result, or raise its error.
 
-        The call cannot be taken back: if the caller is cancelled, it is still carried out.
+        The call cannot be withdrawn: if the caller is cancelled, it is still carried out.
         """
         with self._lock:
             if self._outcome is None:

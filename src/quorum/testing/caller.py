@@ -25,7 +25,7 @@ PATIENCE = 3
 
 
 class Caller(Generic[M]):
-    """Calls a server as long as it answers, and another one otherwise."""
+    """Sends requests to one server, and switches to another when that one stops answering."""
 
     def __init__(
         self, trial: Trial, random: Random, noticed: Callable[[trio.Event], Callable[[], None]]

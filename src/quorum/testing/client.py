@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class Client(Caller[M]):
-    """Calls a server as long as it answers, and another one otherwise.
+    """A client that calls one server, and switches to another when that one stops answering.
 
     `propose` can be given to `open_session`. A workload may use everything in trio between its
     calls, except threads and sockets, because time is virtual.

@@ -115,7 +115,7 @@ class Cluster(Generic[M]):
                 yield replica.server
 
     def failed(self, name: NodeId, error: Exception) -> None:
-        """Handle the error of a server. It ends the whole cluster, unless a subclass differs."""
+        """Handle a server's error by ending the whole cluster. Subclasses may override this."""
         del name
         self.failure = self.failure or error
         self.nursery.cancel_scope.cancel()
@@ -126,7 +126,7 @@ class Cluster(Generic[M]):
         await self.wait_ended(name)
 
     async def wait_ended(self, name: NodeId) -> None:
-        """Wait until a server has stopped, also by itself."""
+        """Wait until a server has stopped, for whatever reason."""
         await self._ended[name].wait()
 
     async def leader(self, *, among: Sequence[NodeId] = ()) -> Server:

@@ -66,7 +66,7 @@ class History:
     numbers: Iterator[int] = field(factory=lambda: count(1))
     """See `Client.unique`."""
     accesses: dict[Hashable, list[Access]] = field(factory=dict)
-    """By key."""
+    """The accesses to each key."""
     _order: Iterator[int] = field(factory=count, init=False)
     """Sequence numbers of calls and returns."""
 

@@ -27,7 +27,7 @@ StorageCheck: TypeAlias = Callable[[StorageFactory], Awaitable[None]]
 
 
 def entries(first: Index, *terms: Term) -> Entries:
-    """A run whose payloads tell index and term, for tests."""
+    """Return a run whose payloads contain their index and term."""
     payloads = tuple(f"{index}@{term}".encode() for index, term in enumerate(terms, first))
     return Entries(first, terms, tuple(10 * term for term in terms), bytes(len(terms)), payloads)
 
@@ -64,7 +64,7 @@ async def after(make: StorageFactory, *batches: Sequence[Persist]) -> Recovered:
 
 
 async def content(storage: Storage, mark: SnapshotMark) -> bytes:
-    """A whole snapshot, read in small pieces."""
+    """Read a whole snapshot in small pieces."""
     snapshot = await storage.open_snapshot(mark)
     pieces = [await snapshot.read(offset, 3) for offset in range(0, snapshot.size, 3)]
     snapshot.close()
@@ -201,7 +201,7 @@ async def keeps_few_snapshots_that_are_not_used(make: StorageFactory) -> None:
 
 
 async def keeps_snapshots_that_come_in_chunks(make: StorageFactory) -> None:
-    """They are read back whole, from any place, also while they are deleted."""
+    """A chunked snapshot can be read from any offset, even after it was deleted."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])
@@ -280,7 +280,7 @@ async def keeps_snapshots_that_come_in_pieces(make: StorageFactory) -> None:
 
 
 async def resets(make: StorageFactory) -> None:
-    """A reset empties the log and begins it behind the snapshot, in one write with new entries."""
+    """A reset empties the log and begins it after the snapshot, in one write with new entries."""
     storage = make()
     await storage.load()
     await storage.persist([write(entries(1, 1, 1))])

@@ -235,7 +235,7 @@ class Applier:
         put_in_place()
 
     def _skip_to_next_restore(self) -> bool:
-        """Drop the orders between the current `Restore` and the next one, if there is one."""
+        """Drop the effects between the current `Restore` and the next one, if there is one."""
         orders = self._effects
         if sum(isinstance(order, Restore) for order in orders) == 1:
             return False

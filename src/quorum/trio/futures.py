@@ -54,9 +54,9 @@ class Waiter:
     """The result that one caller waits for: in a task, or in a callback."""
 
     result_count: int = 0
-    """The number of results that make up the answer, as a list; 0: one result, as it is."""
+    """The number of results that the caller expects in a list; 0 for a single, bare result."""
     results: Sequence[Any] = ()
-    """The results so far, of `result_count`."""
+    """The results that have arrived so far."""
     _task: trio.lowlevel.Task | None = field(default=None, init=False)
     """The task that sleeps in `wait`, if any."""
     _callback: Callable[[outcome.Maybe[Any]], None] | None = field(default=None, init=False)
@@ -142,7 +142,7 @@ class Group:
         self.waiters.clear()
 
     def hand_out(self, results: Sequence[Any]) -> None:
-        """Give the results to the first callers, to each as many as it waits for."""
+        """Distribute the results among the callers in order."""
         taken = served = 0
         stop = len(results)
         for waiter in self.waiters:
@@ -204,7 +204,7 @@ def removed() -> ServerRemoved:
 def superseded() -> ProposalError:
     """Return the error for a command at whose index another term's entry was applied."""
     return Superseded(
-        "another leader's entry took the place of this one: it never happens; retry at will"
+        "another leader's entry took the place of this one: it is never applied; retrying is safe"
     )
 
 

@@ -1,7 +1,7 @@
 """The queue of events for the core. Many tasks add events, and the loop takes all of them at once.
 
-So events are batched without a setting: while the loop is busy, or yields once before it takes, all
-other tasks add to the same batch. The queue needs no limit of its own, because each reader adds one
+This batches events automatically: all events that arrive while the loop is busy, or while it
+yields, go into the same batch. The queue needs no limit of its own, because each reader adds one
 chunk per turn of trio's scheduler, and the loop takes one batch per turn.
 
 A cancel scope for each wait would be a sixth of the cost of a single proposal. Instead one task

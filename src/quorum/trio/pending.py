@@ -159,7 +159,7 @@ class Pending:
         group.settle(index)
 
     def refuse(self, refusal: Refuse) -> None:
-        """Let the callers of a refused request fail."""
+        """Fail the callers of a refused request."""
         silent = () if refusal.leader else self.silent_voters()
         self._fail(self._take(refusal.tag), lambda: refused(refusal, silent))
 
@@ -185,8 +185,8 @@ class Pending:
     def skipped(self, index: Index, term: Term) -> None:
         """Settle requests after a snapshot has replaced all entries up to `index`.
 
-        Their outcome is unknown here. `term` is that of the entry at `index`; it decides about the
-        requests behind it.
+        Their outcome is unknown here. `term` is that of the entry at `index`; it may supersede
+        later requests.
         """
         for group in self._admitted:
             if group.first <= index:
@@ -213,7 +213,7 @@ class Pending:
         self._sweep()
 
     def expire(self, now: float) -> None:
-        """Let requests fail whose results are overdue."""
+        """Fail the requests whose results are overdue."""
         silent = self.silent_voters()
         for group in self._admitted:
             if group.expires <= now:
@@ -222,7 +222,7 @@ class Pending:
         self.deadline = min((group.expires for group in self._admitted), default=inf)
 
     def close(self, error: MakeError) -> None:
-        """Let all requests fail, because the server stops. Later ones raise this error at once."""
+        """Fail all requests, because the server stops. Later ones raise this error at once."""
         self._closed, self._waiting_max = self._closed or error, 0
         for group in self._admitted:
             self._fail(group, interrupted)

@@ -196,7 +196,7 @@ class LocalClient:
         return result
 
     async def read_barrier(self) -> None:
-        """Wait until the state machine here has applied all that was done before."""
+        """Wait until the local state machine has applied all commands that have completed."""
 
         async def attempt() -> Index:
             with _stopped_is_final():
@@ -211,7 +211,7 @@ class LocalClient:
 
 @contextmanager
 def _stopped_is_final() -> Iterator[None]:
-    """Let retries end with the server: one that has stopped does not come back."""
+    """Make `Stopped` end the retries, because a stopped server does not come back."""
     try:
         yield
     except Stopped as error:

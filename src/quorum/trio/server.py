@@ -55,7 +55,7 @@ class Server:
     # Requests.
 
     async def propose(self, command: bytes) -> Any:
-        """Replicate a command, and return what the machine here answered when it was applied.
+        """Replicate a command, and return its result from the local state machine.
 
         Raise `NotLeader`, `Overloaded`, `Superseded`, `Indeterminate`, `CommandFailed`,
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
@@ -73,8 +73,9 @@ class Server:
         """Replicate commands next to each other, in one round, and return all the results.
 
         The leader accepts all of them or none. Unlike `propose` this leaves a `Failed`, or a
-        `WithoutResult`, in the list instead of raising it. `Indeterminate` says so if only the
-        first of them happened. Together they may be as large as one command.
+        `WithoutResult`, in the list instead of raising it. If only some commands are known to be
+        applied, the text of `Indeterminate` gives their number. `Config.command_bytes_max` limits
+        their total size.
         """
         if not commands:
             await trio.lowlevel.checkpoint()
@@ -85,7 +86,7 @@ class Server:
         return results
 
     async def read_barrier(self, *, lease: bool = False, max_age: float = 0.0) -> Index:
-        """Wait until the machine here has applied all that was committed when this was called.
+        """Wait until the local state machine has applied everything committed before this call.
 
         A read of the machine after that is linearizable. Any server can be asked. Nothing is
         written, so a retry is safe after every error. With `lease` the leader answers without a
@@ -195,9 +196,9 @@ class Server:
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to a voter, once it has the whole log (thesis 3.10).
 
-        Only the leader can. Without a name it chooses the voter that has most of the log and
+        Call this on the leader. Without a name it chooses the voter that has most of the log and
         answered last. Call this before you stop a leader, so that the others need not wait for an
-        election. The only voter stays leader.
+        election. A sole voter remains the leader.
 
         It returns when the target leads. Otherwise it raises `ChangeRefused` or `NotLeader`.
         """
@@ -280,7 +281,7 @@ class Server:
         return seen.leader
 
     async def wait_role_change(self, after: Announce | None = None) -> Announce:
-        """Return the newest announcement (role, term, leader) as soon as it is not `after`.
+        """Wait for an announcement (role, term, leader) other than `after`, and return it.
 
         Announcements in quick succession may be seen as one; the last is never missed.
         """

@@ -22,7 +22,7 @@ from quorum.trio.snapshot_taker import SnapshotTaker
 
 @define
 class SnapshotSender:
-    """Carries out the `SendSnapshot` orders of one server."""
+    """Performs the `SendSnapshot` effects of one server."""
 
     id: NodeId
     storage: Storage

@@ -225,7 +225,7 @@ def open_facade(
     facade: Callable[[AsyncioCallers, S], F],
     make_error: MakeError,
 ) -> AsyncOpening[F]:
-    """Return a context manager that enters one of trio, and gives asyncio a facade of its value."""
+    """Wrap a trio context manager for asyncio; the block gets a facade of its value."""
     return AsyncOpening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
 
 

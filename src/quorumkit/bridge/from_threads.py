@@ -216,7 +216,7 @@ def open_facade(
     facade: Callable[[ThreadCallers, S], F],
     make_error: MakeError,
 ) -> Opening[F]:
-    """Return a context manager that enters one of trio, and gives threads a facade of its value."""
+    """Wrap a trio context manager for threads; the block gets a facade of its value."""
     return Opening(lambda itself: _open_facade(manager, facade, make_error, [itself]))
 
 

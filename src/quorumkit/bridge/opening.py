@@ -1,7 +1,7 @@
 """Context managers that also have `open` and `close`, for programs that cannot use a block.
 
-What was entered stays open until it is closed or the interpreter exits. Python would otherwise end
-it without a word when the program drops its last reference.
+An entered context manager stays open until it is closed or the interpreter exits. Python would
+otherwise close it silently when the program drops its last reference.
 """
 
 from __future__ import annotations

@@ -11,9 +11,9 @@ list with another one's now and then, and both send what the other lacks:
       │ ◄── Push(newer records, names of missing) │
       │ Push(missing records) ──────────────────► │
 
-So a comparison without a difference costs 16 bytes in a ping that is sent anyway. Members that
-answer pings over a stream only receive no fingerprint; after each such answer the lists are
-compared.
+So a comparison without a difference costs 16 bytes in a ping that is sent anyway. A member that is
+reachable only over streams gets no fingerprints, so the lists are compared after each of its stream
+acks.
 
 A new member has no list. It begins with ``Push(its record, wanted=None)`` and receives the whole
 list in one round trip.
@@ -198,7 +198,7 @@ def send_request(
     state.counts.exchanges += 1
     if recipient is None and isinstance(request, Compare | Push):
         mine = state.members.myself
-        # A user who asks for a join knows what belongs together, and a new member merges nothing.
+        # No cluster check is needed if the user asked for the join, or if this member is new.
         is_asked = join is not None or not state.has_joined
         is_safe = state.has_cluster_name or is_asked or len(state.members) == 1
         seeds = None if is_safe else tuple(state.seeds)

@@ -1,7 +1,7 @@
 """Local health: how far a member may trust its own accusations (Lifeguard's LHA-Probe).
 
 A member that is slow itself, because it lacks CPU time or its link is bad, receives answers late
-and takes others for dead. So it keeps a score of signs that the fault is its own: a failed probe
+and wrongly suspects others. So it keeps a score of signs that the fault is its own: a failed probe
 (+1), a nack that a helper should have sent and that did not arrive (+1 each), an accusation against
 itself that it had to refute (+1). A successful probe lowers the score by one. Each point stretches
 the interval and the timeout of its probes by one more interval.

@@ -30,7 +30,7 @@ from attrs import define, field
 Key = TypeVar("Key", bound=Hashable)
 
 SKIPS_MAX = 16
-"""A datagram is full enough when so many items of one priority did not fit."""
+"""A datagram is full enough when this many items of one priority did not fit."""
 
 
 class Priority(IntEnum):
@@ -43,7 +43,7 @@ class Priority(IntEnum):
     JOIN = 2
     """A new member, or new metadata."""
     SUSPICION = 3
-    """The suspect itself is told by every datagram to it."""
+    """A suspicion. The suspect itself gets it in every datagram, whatever its priority."""
     EVENT = 4
     """User events and queries."""
 

@@ -4,7 +4,7 @@ The first owner keeps the name as long as it answers. The user is notified, and 
 
 Usually there is only one process: the member was restarted and has a new address, as containers do.
 So the old address is probed next. If it does not answer, its suspicion lasts for the shortest time.
-Then the new process is told that it counts as dead. It refutes that, and is a member a few seconds
+Then the new process learns that it counts as dead. It refutes that, and is a member a few seconds
 after its start.
 """
 

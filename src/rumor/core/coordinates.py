@@ -7,8 +7,8 @@ length is their round trip time. After each measurement a member moves a little 
 
 - Each coordinate has an *error* estimate (§3.4). The member with the larger error moves farther.
 - A *height* (§5.4) models the member's access link, and adds to all of its distances.
-- An *adjustment*, the mean of what the last measurements were off by, corrects what no space can
-  fit (Ledlie, Gardner, Seltzer: "Network Coordinates in the Wild", NSDI 2007, §4).
+- An *adjustment*, the mean error of the last measurements, corrects what the model cannot fit
+  (Ledlie, Gardner, Seltzer: "Network Coordinates in the Wild", NSDI 2007, §4).
 - From each member the median of the last few measurements counts, not a single slow one (ibid.).
 - A weak pull towards the origin (ibid., "gravity") keeps the net as a whole from drifting away.
 
@@ -116,7 +116,7 @@ class Vivaldi:
         self._recent.pop(name, None)
 
     def _move(self, other: Coordinate, round_trip: float) -> None:
-        """One step of the paper's algorithm (Figure 3)."""
+        """Do one step of the paper's algorithm (Figure 3)."""
         mine, apart = self.point, distance(self.point, other)
         wrong = abs(apart - round_trip) / round_trip
         weight = mine.error / max(mine.error + other.error, TINY)

@@ -110,7 +110,7 @@ class RecordChanged:
 
 @frozen
 class Joined(Generic[M_co]):
-    """A member is alive that was unknown, had failed or had left."""
+    """A new member has joined, or one that had failed or left has returned."""
 
     member: M_co
 

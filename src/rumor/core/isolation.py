@@ -6,10 +6,10 @@ in the end. When it returns it must not persuade the others, who were connected 
 
 - If nothing at all has arrived between the ping and the end of the period, neither an ack nor a
   nack of a helper, the accusation concerns our own link as much as the target. We suspect the
-  target, but *withhold* the accusation: only the accused is told. The same holds for a death if
+  target, but *withhold* the accusation: only the suspect gets it. The same holds for a death if
   nothing has arrived since the suspicion began. As soon as another member says that the accused is
   alive, the accusation is withdrawn.
-- The suspects could not refute while we heard nothing. So their time begins again when we hear
+- The suspects could not refute while we were isolated. So their time begins again when we hear
   again, or run again.
 
 Two members that are isolated together hear each other. For them there is the rule on the receiving
@@ -26,9 +26,9 @@ two messages in each."""
 
 
 def on_message(state: State) -> None:
-    """Note that something arrived; after an isolation, give the suspects their time again.
+    """Record that a message arrived. After an isolation, restart the suspicion timeouts.
 
-    Once for each suspicion, so that a crash is found also where messages are rare.
+    Each timeout restarts only once, so crashes are detected even where messages are rare.
     """
     silence = state.now - state.heard
     state.heard = state.now
@@ -42,8 +42,8 @@ def on_message(state: State) -> None:
 def on_late_step(state: State) -> None:
     """Note that this process, or its machine, did not run for longer than a protocol period.
 
-    A probe that waits for its helpers says nothing: their answers may have been lost. If they have
-    not been asked yet, they are asked now, as always.
+    A probe that waits for its helpers is inconclusive, because their answers may have been lost.
+    Helpers that were not asked yet are asked now.
     """
     if (Due.ACK, 0) not in state.schedule:
         state.probe = None
@@ -52,7 +52,7 @@ def on_late_step(state: State) -> None:
 
 
 def _restart(state: State, name: str) -> None:
-    """Give a suspect the whole time to refute from now on."""
+    """Restart the timeout of a suspicion."""
     suspicion = state.suspicions[name]
     suspicion.started = state.now
     state.schedule.set((Due.SUSPICION, name), suspicion.deadline)

@@ -55,7 +55,7 @@ RESOLVERS = 8
 
 RECENT_INTERVALS = 60
 RECENT_SPEEDUP = 4
-"""For so many reconnect intervals after a failure, attempts are so many times as frequent."""
+"""Attempts are this many times as frequent for `RECENT_INTERVALS` intervals after a failure."""
 
 FOLLOW_UP_INTERVALS = 2
 """Gossip intervals between a successful attempt and a second exchange. The first one tells the

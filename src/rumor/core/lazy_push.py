@@ -1,4 +1,4 @@
-"""Lazy push: members that gossip has left out learn of an event within seconds, and request it.
+"""Lazy push: a member that missed an event learns its key within seconds, and requests it.
 
 Each member sends an event a limited number of times, so now and then a member is left out: if half
 of all datagrams are lost, this happens to one in three events in a cluster of a thousand. The

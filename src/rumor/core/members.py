@@ -79,12 +79,12 @@ def record_hash(peer: Peer | None) -> int:
 
 
 class Members:
-    """The records by name; the living other members also in a list, for cheap random choices."""
+    """The member records by name, with a list of live peers for cheap random choices."""
 
     def __init__(self, me: Peer) -> None:
         self.me = me.name
         self._peers: dict[Name, Peer] = {}
-        self._live: list[Name] = []  # the living other members, in no particular order
+        self._live: list[Name] = []  # the other live members, in no particular order
         self._slots: dict[Name, int] = {}  # their indexes in _live
         self._died: dict[Name, float] = {}  # when each dead member died, the latest last
         self._successor: tuple[int, Name | None] = (0, None)  # with the value of `changes`
@@ -115,7 +115,7 @@ class Members:
 
     @property
     def successor(self) -> Peer | None:
-        """The living member that follows this one in the alphabetical ring of names."""
+        """The live member that follows this one in the alphabetical ring of names."""
         changes, name = self._successor
         if changes != self.changes:
             later = (name for name in self._live if name > self.me)
@@ -167,7 +167,7 @@ class Members:
         return self._peers.pop(name)
 
     def live_names(self) -> list[Name]:
-        """Return the names of the living other members."""
+        """Return the names of the other live members."""
         return list(self._live)
 
     def sample(self, count: int, random: Random, *, without: Container[Name] = ()) -> list[Peer]:

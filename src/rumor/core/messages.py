@@ -27,7 +27,7 @@ Incarnation: TypeAlias = int
 """The version of what a member says about itself; only the member raises its own number."""
 
 RunId: TypeAlias = int
-"""32 random bits that a process draws when it starts; they tell it from its predecessor."""
+"""32 random bits that distinguish a process from earlier ones with the same name."""
 
 NAME_BYTES_MAX = 128
 """Limit for a member's name."""
@@ -93,8 +93,8 @@ class Ping:
     source: Name
     target: Name
     fingerprint: bytes | None = None
-    """Sometimes: the fingerprint of the sender's member list. If the receiver's differs, it begins
-    an exchange with the sender."""
+    """An optional fingerprint of the sender's member list. If the receiver's differs, it begins an
+    exchange with the sender."""
 
 
 @frozen
@@ -114,7 +114,8 @@ class Ack:
     sequence: int
     source: Name
     coordinate: Coordinate | None = None
-    """Sometimes: the network coordinate of `source`; never in a relayed ack, which took longer."""
+    """The optional network coordinate of `source`. Relayed acks omit it, because they take
+    longer."""
     relayed: bool = False
     """True if a helper passed it on."""
 
@@ -319,7 +320,7 @@ class Version:
     incarnation: Incarnation
     health: Health
     checksum: int
-    """Of address and run ID. It reveals a name that is used by two members."""
+    """A checksum of the address and run ID. It reveals a name that two members use."""
 
 
 @frozen
@@ -357,7 +358,7 @@ class Join:
 
     source: Name
     run_id: RunId
-    """The sender's. A process that receives its own run ID has contacted itself."""
+    """The sender's run ID. A process that receives its own run ID has contacted itself."""
     request: Compare | Push
     seeds: tuple[int, ...] | None = None
     """Checksums of the sender's seeds, if the receiver has to check that both belong to the same

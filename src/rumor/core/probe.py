@@ -38,7 +38,7 @@ NACK_FRACTION = 0.8
 the period ends in which it was asked (Lifeguard)."""
 
 COORDINATE_EVERY = 4
-"""One ack in so many carries the network coordinate, which changes slowly and would be most of an
+"""One ack in this many carries the network coordinate, which changes slowly and would be most of an
 ack."""
 
 CHORES = ((Due.COMPARE, 0), (Due.RECONNECT, 0))

@@ -96,7 +96,7 @@ def on_answer(state: State, message: QueryAck | QueryAnswer) -> None:
 
 
 def on_relay(state: State, relay: QueryRelay) -> None:
-    """Pass on an answer to the origin of the query; only members are sent anything."""
+    """Relay an answer to the origin of the query, if the origin is a member."""
     if relay.target == state.me:
         on_answer(state, relay.answer)
     elif is_live(state, relay.target):

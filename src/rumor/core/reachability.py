@@ -1,10 +1,10 @@
 """Reachability: members that are alive, but do not answer this member directly.
 
 If A reaches B, and B reaches C, but A does not reach C, the indirect probes of SWIM (§3.1) keep all
-three in the cluster. That is right, but it hides a broken link. So the probes in a row that a
-member answered only through a helper or over a stream are counted, and the user is notified when
-there are several, and when they end. A suspicion is something else: then the member answered in no
-way.
+three in the cluster. That is right, but it hides a broken link. So this module counts the
+consecutive probes that a member answered only through a helper or over a stream. It notifies the
+user after several of them, and again after the next direct answer. A suspect, in contrast, has not
+answered at all.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from rumor.core.messages import Name
 from rumor.core.state import State, is_live
 
 INDIRECT_MIN = 3
-"""So many indirect answers in a row count; one or two may be due to lost datagrams."""
+"""Consecutive indirect answers that make a member unreachable. Fewer may be due to packet loss."""
 RECENT_PROBES = 16
 """The number of probes of each member that `lost_probes` covers."""
 

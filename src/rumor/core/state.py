@@ -234,7 +234,7 @@ class State:
     overhead: int = 0
     """Bytes in each datagram that the driver needs."""
     has_cluster_name: bool = True
-    """False if clusters are told apart by their seeds; see :mod:`rumor.core.join`."""
+    """False if clusters are distinguished by their seeds; see :mod:`rumor.core.join`."""
     backlog: Backlog[Name | EventKey] = field(factory=Backlog)
     """Gossip items to be sent: updates by member name, user events and queries by key."""
     ihaves: Backlog[EventKey] = field(factory=Backlog)
@@ -268,7 +268,7 @@ class State:
     corrected: dict[Name, float] = field(factory=dict)
     """The time from which outdated information about a member is corrected again."""
     recent_probes: dict[Name, tuple[bool, ...]] = field(factory=dict)
-    """For members that answered indirectly of late: whether each recent probe was answered so."""
+    """For members with recent indirect answers, whether each recent probe was indirect."""
     indirect_answers: dict[Name, int] = field(factory=dict)
     """For each member, how many probes in a row it answered only indirectly."""
     conflicts: dict[Name, float] = field(factory=dict)
@@ -282,7 +282,7 @@ class State:
     compare_next: bool = False
     """True if the next ping shall carry the fingerprint of the member list."""
     fingerprint: tuple[object, bytes] | None = None
-    """The latest fingerprint, after the values that it was computed from."""
+    """The cached fingerprint, together with the values that it was computed from."""
     counts: Counts = field(factory=Counts)
     effects: list[Effect] = field(factory=list)
     outbox: list[tuple[Address, Message, Name]] = field(factory=list)
@@ -407,9 +407,9 @@ class State:
     def _first_items(self, recipient: Name, room: int) -> tuple[bytes, ...]:
         """Return the items that a datagram to `recipient` must begin with, if there is room.
 
-        A suspect is told on each datagram to it, so that it can refute soon (Lifeguard's buddy
-        system); so is a member that counts as dead or left. A member that has left says so in
-        each datagram.
+        Each datagram to a suspect carries the suspicion, so that it can refute soon (Lifeguard's
+        buddy system). The same holds for a member that counts as dead or left. A member that has
+        left puts its leave message into each datagram.
         """
         peer = self.members.get(recipient)
         if peer is not None and not peer.health and self.pending_leave is None:

@@ -17,7 +17,7 @@ from rumor.core.messages import Incarnation, Name
 
 
 def suspicion_time(multiplier: float, members: int, probe_interval: float) -> float:
-    """The shortest suspicion: multiplier * max(1, log10(members)) probe intervals, in seconds."""
+    """Return the shortest suspicion in seconds: multiplier * max(1, log10(members)) periods."""
     scale = max(1.0, log10(max(1, members)))
     return multiplier * floor(scale * 1000) / 1000 * probe_interval
 
@@ -69,6 +69,6 @@ class Suspicion:
 
     @property
     def deadline(self) -> float:
-        """When the suspect is to be declared dead."""
+        """The time at which the suspect is declared dead."""
         confirmations = max(0, len(self.accusers) - 1)
         return self.started + timeout(confirmations, self.expected, self.shortest, self.longest)

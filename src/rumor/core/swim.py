@@ -139,7 +139,7 @@ class Swim:
         tags_of: reads metadata, for queries with filters.
         overhead: bytes of each datagram that the driver needs.
         clock: the Lamport clock at which the former process of this member ended.
-        has_cluster_name: false if clusters are told apart by their seeds; see `rumor.core.join`.
+        has_cluster_name: false if clusters are distinguished by their seeds; see `rumor.core.join`.
 
     """
 
@@ -202,12 +202,12 @@ class Swim:
 
     @property
     def members(self) -> Mapping[Name, Peer]:
-        """A live view of all known members: this one, and the dead and departed, too."""
+        """A live view of all known members, including this one and those that failed or left."""
         return self._state.members.view
 
     @property
     def records(self) -> Mapping[Name, RecordSet]:
-        """A live view of the records that the living members publish; do not change it."""
+        """A view of the records that live members currently publish; do not change it."""
         return self._state.records.sets
 
     @property

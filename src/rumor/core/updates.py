@@ -5,7 +5,7 @@ it replaces the record in :func:`replace_record` and is passed on. If it is not,
 with these exceptions:
 
 - A second accuser confirms a suspicion.
-- An outdated update shows that its sender has missed something, and the sender is told.
+- An outdated update shows that its sender has missed something, and it is corrected.
 - An accusation against this member is always refuted.
 - A death that others report is a suspicion first; see :func:`_on_dead`.
 """
@@ -177,7 +177,7 @@ def _on_alive(state: State, alive: Alive) -> None:
         conflicts.on_rival(state, held, alive)
         return
     elif name in state.withheld and (address, incarnation) == (held.address, held.incarnation):
-        is_withdrawn = True  # other members heard it while this one heard nothing
+        is_withdrawn = True  # it reached other members while this one was isolated
     elif not supersedes(incarnation, Health.ALIVE, held=held):
         if held.health not in LIVE or alive.run_id != held.run_id:
             _correct_member(state, held, address)
@@ -219,9 +219,9 @@ def _on_suspect(state: State, suspect: Suspect, *, spread: bool = True) -> None:
 def _on_dead(state: State, dead: Dead) -> None:
     """Suspect a member that another one declared dead; no further confirmation is needed.
 
-    In SWIM this message takes effect at once. But a member that was isolated sends it about
-    all others when it returns. So the accused has the shortest suspicion time to refute, from
-    when this member first heard of the suspicion. After a real crash most of it has passed already.
+    In SWIM this message takes effect at once. But a member that was isolated sends it about all
+    others when it returns. So the accused has the shortest suspicion time to refute, from when this
+    member first learned of the suspicion. After a real crash most of it has passed already.
     """
     name, incarnation, accuser = dead.name, dead.incarnation, dead.accuser
     held = state.members.get(name)
@@ -306,8 +306,8 @@ def _priority_of(held: Peer | None, peer: Peer) -> Priority:
 def _correct_member(state: State, held: Peer, address: Address) -> None:
     """Send a member our record of it, after it used an incarnation that is too small.
 
-    It was restarted, or has missed its own death. At most once in a protocol period, because the
-    update may also be an old one that is still passed on.
+    It was restarted, or has missed its own death. This is sent at most once per protocol period,
+    because the update may also be an old one that is still passed on.
     """
     if _may_correct(state, held.name):
         state.send_items(address, held.name, update_of(held))
@@ -316,7 +316,7 @@ def _correct_member(state: State, held: Peer, address: Address) -> None:
 def _correct_accuser(state: State, held: Peer, accuser: Name) -> None:
     """Send the accuser the refutation or leave message that it has missed.
 
-    Gossip reaches all members with high probability only. At most once in a protocol period.
+    Gossip can miss a member. This is sent at most once per protocol period.
     """
     peer = state.members.get(accuser)
     if peer is not None and accuser != state.me and _may_correct(state, held.name):

@@ -1,4 +1,4 @@
-"""The means to test what you build on gossip.
+"""Tools to test applications that use gossip.
 
 `simulate` runs an application on the members of a cluster that lose datagrams, crash, leave, are
 cut off and come back, in virtual time and from a seed::
@@ -26,7 +26,7 @@ cut off and come back, in virtual time and from a seed::
         simulate(Presence, outcome=everybody_is_seen)
 
 `MemoryNetwork` is for tests of your own under trio's `MockClock`; `Bench` drives one member's core
-by hand. `docs/testing.md` has it all.
+by hand. `docs/testing.md` explains them.
 """
 
 from rumor.testing.bench import Bench

@@ -56,7 +56,7 @@ OTHER_EFFECTS = (
     Reject,
     RecordChanged,
 )
-"""The effects that are no notifications."""
+"""The effects that are not notifications."""
 
 _WIRE = Wire("bench", "")
 

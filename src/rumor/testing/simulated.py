@@ -4,8 +4,8 @@ Each member is an agent of `open_agent` on a network in memory, in virtual time,
 of yours. First there are crashes and partitions. Then the network heals and most members run again:
 now your applications must converge, and stay converged.
 
-So that a run is the same whenever it is repeated, the order of tasks that may run is drawn from a
-generator with a seed. trio has no public way to ask for that; `seeded` does what pytest-trio does.
+To make runs repeatable, a seeded generator decides the order of runnable tasks. trio has no public
+interface for that, so `seeded` uses the same private names as pytest-trio.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ SEED = "SIMULATE_SEED"
 """The environment variable by which one seed is repeated."""
 
 SETTLING = 100.0
-"""Periods of calm within which applications must agree, and exchanges of lists: three of them."""
+"""Applications must converge within this many fault-free periods plus three push-pull intervals."""
 
 REST = 10
 """Consecutive periods for which they must agree."""
 
-TOLD_MAX = 20
+SHOWN_FAULTS_MAX = 20
 """The number of recent faults that an error message lists."""
 
 
@@ -70,17 +70,17 @@ def simulate(
     """Run an application on clusters with faults, and check that it converges after them.
 
     Args:
-        application: makes an application, for each life of each member.
-        outcome: looks at the applications of the members that run, by name, and raises (`assert`)
-            if that is not what it should be when all is calm. It is asked again and again, and
-            must come to have no objection for a while.
-        seeds: one run each, some 100 ms long.
-        members: how many there are.
-        periods: protocol periods (`Config.probe_interval`) of troubles.
+        application: makes an application; it is called each time a member starts.
+        outcome: gets the applications of the running members by name, and raises (`assert`) unless
+            they have converged. It is called repeatedly after the faults have ended, and must pass
+            for several periods in a row.
+        seeds: one run each; a run takes some hundred milliseconds.
+        members: the number of members.
+        periods: the duration of the faults, in protocol periods (`Config.probe_interval`).
         config: the agents' settings; `Config.local()` by default.
 
-    Raises `SimulationFailed` for the first seed that finds something. An application that raises is
-    a finding, too, except for rumor's own errors.
+    Raises `SimulationFailed` for the first seed that fails. An exception from an application fails
+    the run too, unless it is one of rumor's own errors.
 
     """
     if trio.lowlevel.in_trio_run():
@@ -90,7 +90,7 @@ def simulate(
         with seeded(seed), quiet():
             trio.run(run.play, clock=trio.testing.MockClock(autojump_threshold=0))
         if run.problem is not None:
-            raise SimulationFailed(_story(seed, run)) from run.problem
+            raise SimulationFailed(_describe_failure(seed, run)) from run.problem
 
 
 @define
@@ -105,7 +105,7 @@ class _Run(Generic[A]):
     random: Random
     problem: Exception | None = None
     """The violation that this run found."""
-    troubles: list[str] = field(factory=list)
+    faults: list[str] = field(factory=list)
     """The faults so far, one line for each."""
     _network: MemoryNetwork = field(init=False)
     _addresses: dict[Name, Address] = field(init=False)
@@ -123,8 +123,8 @@ class _Run(Generic[A]):
             for name in self._addresses:
                 nursery.start_soon(self._live, name, nursery)
             await trio.sleep(self.config.probe_interval)
-            await self._trouble(nursery)
-            await self._calm(nursery)
+            await self._inject_faults(nursery)
+            await self._converge(nursery)
             nursery.cancel_scope.cancel()
 
     # Members.
@@ -147,26 +147,26 @@ class _Run(Generic[A]):
                 try:
                     await application.run(agent)
                 except Exception as error:  # noqa: BLE001 - whatever it raises is a finding
-                    if not is_weather(error):
+                    if not is_expected(error):
                         self.problem = error
                         nursery.cancel_scope.cancel()
                 await trio.sleep_forever()
 
     def _crash(self, name: Name) -> None:
-        self._tell(f"{name} crashes")
+        self._record_fault(f"{name} crashes")
         del self._running[name]
         self._scopes.pop(name).cancel()
 
     def _start(self, name: Name, nursery: trio.Nursery) -> None:
-        self._tell(f"{name} starts again")
+        self._record_fault(f"{name} starts again")
         nursery.start_soon(self._live, name, nursery)
 
-    def _tell(self, trouble: str) -> None:
-        self.troubles.append(f"{trio.current_time():8.2f} s  {trouble}")
+    def _record_fault(self, trouble: str) -> None:
+        self.faults.append(f"{trio.current_time():8.2f} s  {trouble}")
 
     # Faults.
 
-    async def _trouble(self, nursery: trio.Nursery) -> None:
+    async def _inject_faults(self, nursery: trio.Nursery) -> None:
         """Inject crashes, restarts and partitions, one after the other."""
         period = self.config.probe_interval
         end = trio.current_time() + self.periods * period
@@ -175,7 +175,7 @@ class _Run(Generic[A]):
             match self.random.choice(("life", "life", "cut", "heal")):
                 case "life" if name in self._running:
                     if self.random.random() < 0.3:
-                        self._tell(f"{name} leaves")
+                        self._record_fault(f"{name} leaves")
                         with suppress(RumorError):
                             await self._agents[name].leave()
                     self._crash(name)
@@ -183,14 +183,14 @@ class _Run(Generic[A]):
                     self._start(name, nursery)
                 case "cut":
                     side = [each for each in self._addresses if self.random.random() < 0.5]
-                    self._tell(f"{', '.join(side) or 'nobody'} cut off from the others")
+                    self._record_fault(f"{', '.join(side) or 'nobody'} cut off from the others")
                     self._network.cut([self._addresses[each] for each in side])
                 case _:
-                    self._tell("the network is whole")
+                    self._record_fault("the network is whole")
                     self._network.heal()
             await trio.sleep(period * self.random.expovariate(0.2))
 
-    async def _calm(self, nursery: trio.Nursery) -> None:
+    async def _converge(self, nursery: trio.Nursery) -> None:
         """Restart all members except perhaps one; they must converge and stay converged."""
         self._network.heal()
         self._network.loss = 0.0
@@ -200,7 +200,7 @@ class _Run(Generic[A]):
                 self._crash(name)
             elif name not in self._running and name != away:
                 self._start(name, nursery)
-        self._tell(f"all is calm, {away or 'nobody'} stays away")
+        self._record_fault(f"all is calm, {away or 'nobody'} stays away")
         period = self.config.probe_interval
         limit = trio.current_time() + SETTLING * period + 3 * self.config.exchange_interval
         held = 0
@@ -218,18 +218,18 @@ class _Run(Generic[A]):
         return None
 
 
-def is_weather(error: Exception) -> bool:
+def is_expected(error: Exception) -> bool:
     """Return true for errors that an application must expect while there are faults."""
     if isinstance(error, ExceptionGroup):
-        return all(map(is_weather, error.exceptions))
+        return all(map(is_expected, error.exceptions))
     return isinstance(error, RumorError | trio.TooSlowError)
 
 
-def _story(seed: int, run: _Run[A]) -> str:
+def _describe_failure(seed: int, run: _Run[A]) -> str:
     """Return the error message: the violation, the recent faults, and how to repeat the run."""
     test = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
     again = f"python -m pytest '{test}'" if test else f"python {' '.join(sys.argv)}"
-    lines = "\n".join(f"    {line}" for line in run.troubles[-TOLD_MAX:])
+    lines = "\n".join(f"    {line}" for line in run.faults[-SHOWN_FAULTS_MAX:])
     return (
         f"seed {seed}: {type(run.problem).__name__}: {run.problem}\n{lines}\n"
         f"  repeat it: {SEED}={seed} {again}"

@@ -139,7 +139,7 @@ class Agent(Driver):
     async def set_meta(self, meta: Mapping[str, str]) -> None:
         """Replace the metadata of this member.
 
-        Raises :class:`~rumor.errors.MetaTooLarge` if they take more than 512 bytes when encoded.
+        Raises :class:`~rumor.errors.MetaTooLarge` if it takes more than 512 bytes when encoded.
         """
         self._check_open()
         self._step(MetaChanged(encode_meta(meta)))
@@ -221,7 +221,7 @@ class Agent(Driver):
             names: only these members answer; by default all.
             tags: only members answer that have all of these pairs in their metadata.
             acks: each receiver acknowledges the query, see :attr:`Poll.acknowledged`.
-            relays: so many other members relay each answer, at most 8; for lossy networks.
+            relays: this many other members relay each answer, at most 8; for lossy networks.
             timeout: seconds until the poll ends; by default as long as this cluster needs.
 
         Raises :class:`~rumor.errors.QueryInvalid` if a limit is exceeded, and

@@ -55,7 +55,7 @@ from rumor.trio.subscription import Publisher
 from rumor.trio.view import Member
 
 CONFLICT_INTERVALS = 3
-"""A conflict is over if it was not reported again for so many intervals."""
+"""A conflict is over if it was not reported again for this many intervals."""
 
 
 class Driver:

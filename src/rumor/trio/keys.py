@@ -186,7 +186,7 @@ class ClusterKeys:
         using = [name for name, each in held.held.items() if each.fingerprints[0] == wanted]
         if using:
             raise KeysIncomplete(
-                f"remove: {', '.join(using)} would be cut off, for they use the key {wanted}; "
+                f"remove: {', '.join(using)} would be cut off, because they use the key {wanted}; "
                 "nothing was changed, let them use another one first",
                 held,
             )

@@ -1,4 +1,4 @@
-"""Ports: the place of an agent in a network, for datagrams and streams at one address.
+"""Ports: an agent's network endpoint for datagrams and streams at one address.
 
 An agent uses its network only through :class:`Port`. :func:`open_sockets` opens UDP and TCP
 sockets; :mod:`rumor.trio.memory` has a network within the process, for tests and simulations.
@@ -26,7 +26,7 @@ PORT_ATTEMPTS_MAX = 32
 
 
 class Port(Protocol):
-    """The place of one agent in a network."""
+    """The network endpoint of one agent."""
 
     @property
     def address(self) -> Address:

@@ -27,7 +27,7 @@ class SeedList:
     _addresses: dict[int, list[Address]] = field(factory=dict)
     """The addresses that were found last."""
     _problems: dict[int, str] = field(factory=dict)
-    """Why a seed could not be resolved, the last time."""
+    """The last error of each seed that could not be resolved."""
     _resolving: dict[int, None] = field(factory=dict)
     _has_warned: bool = False
 

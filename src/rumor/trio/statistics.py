@@ -36,9 +36,9 @@ class AgentStatistics:
     swim: Statistics
     datagrams_sent: int
     datagrams_unsent: int
-    """The system did not take them: its buffer was full, or there was no route."""
+    """Datagrams that the system refused, because its buffer was full or there was no route."""
     bytes_sent: int
-    """In datagrams, without the headers of UDP and IP."""
+    """Payload bytes of datagrams, without UDP and IP headers."""
     datagrams_received: int
     datagrams_malformed: int
     """Dropped, because they do not follow the protocol."""

@@ -105,7 +105,7 @@ async def _receive_frame(stream: trio.abc.Stream, bytes_max: int, first: bytes =
 
 
 async def _receive_exactly(stream: trio.abc.Stream, length: int) -> bytes:
-    """Receive so many bytes; memory grows with the bytes that arrive, not with `length`."""
+    """Receive this many bytes; memory grows with the bytes that arrive, not with `length`."""
     data = bytearray()
     while len(data) < length:
         chunk = await stream.receive_some(min(CHUNK_BYTES, length - len(data)))

@@ -73,7 +73,7 @@ class Publisher:
     agent: Name
     events_max: int
     conflict_time: float
-    """Seconds after which a conflict is over that was not reported again."""
+    """Seconds after which a conflict ends unless it is reported again."""
     _subscriptions: dict[Subscription, bool] = field(factory=dict)
     """True for those that receive changes of records."""
     _conflicts: dict[Name, tuple[float, Conflicted[Member]]] = field(factory=dict)

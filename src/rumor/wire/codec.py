@@ -207,7 +207,7 @@ def loads(data: bytes) -> Any:
 
 
 def _array_head(length: int) -> bytes:
-    """Return the head of a CBOR array (major type 4) with so many items."""
+    """Return the head of a CBOR array (major type 4) with this many items."""
     if length < 24:
         return bytes((0x80 | length,))
     if length < 256:

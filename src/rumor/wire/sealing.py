@@ -5,9 +5,9 @@ they are interpreted. A sealed datagram::
 
     02 nonce(12) AES-GCM[ run(8) proof(8) counter(8) kind(1) body ] tag(16)
 
-A key does not prevent that recorded datagrams are sent again. Synchronized clocks would, but they
-are not needed: each process draws a random *run* number when it starts. A datagram contains the run
-of its sender, and as a *proof* the run of its recipient:
+Encryption alone does not prevent replays. Synchronized clocks would, but they are not needed: each
+process draws a random *run* number when it starts. A datagram contains the run of its sender, and
+as a *proof* the run of its recipient:
 
 - A datagram is accepted if its proof is the recipient's run and its counter is new for this sender.
 - If the counter was received before, or is more than :data:`WINDOW` behind, the datagram is a
@@ -56,7 +56,7 @@ FRAME_OVERHEAD_BYTES: Final = NONCE_BYTES + TAG_BYTES
 """Bytes that sealing adds to a frame on a stream."""
 
 WINDOW: Final = 1_024
-"""A datagram is refused if so many later ones of its sender have arrived before it."""
+"""A datagram is refused if this many later ones of its sender have arrived before it."""
 
 RUNS_MAX: Final = 65_536
 """Senders that are remembered. With more, the process begins a new run and forgets all of them."""
@@ -124,7 +124,7 @@ class Sealer:
     def open(self, packet: bytes, source: Address) -> Opened:
         """Open a datagram.
 
-        Raises :class:`~rumor.errors.NotAuthentic` if no key of ours fits, and its child
+        Raises :class:`~rumor.errors.NotAuthentic` if no key of ours fits, and its subclass
         :class:`~rumor.errors.Replayed` if it is a recording.
         """
         if not packet or packet[0] != VERSION:

@@ -441,15 +441,15 @@ async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
     monkeypatch.setattr(transfer, "SAVE_MAX", 0.02)
     ours, theirs = pair
     await ours.send_all(START)
-    with pytest.raises(ProtocolError, match="sends no more"):
+    with pytest.raises(ProtocolError, match="stopped sending"):
         await transfer.receive(theirs, FrameReader(), "ann", Mailbox(), transfer.ResumeCache())
     message = InstallSnapshot(3, 9, MARK)
     with pytest.raises(ProtocolError, match="no receipt"):  # the offer is there already
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(b"x"))
-    with pytest.raises(ProtocolError, match="where to begin"):
+    with pytest.raises(ProtocolError, match="resume offset"):
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(b"x"))
     await theirs.send_all(frame(encode_chunk(NOTHING)))
-    with pytest.raises(ProtocolError, match="reads no more"):
+    with pytest.raises(ProtocolError, match="stopped reading"):
         await transfer.send(ours, FrameReader(), message, MemorySnapshot(bytes(64 << 20)))
 
 
@@ -473,7 +473,7 @@ async def test_an_invalid_resume_offer_is_refused(pair):
     """Without a digest the sender cannot verify the partial data."""
     ours, theirs = pair
     await theirs.send_all(chunk(1, 2, b"x"))
-    with pytest.raises(ProtocolError, match="where to begin"):
+    with pytest.raises(ProtocolError, match="resume offset"):
         await transfer.send(
             ours, FrameReader(), InstallSnapshot(3, 9, MARK), MemorySnapshot(b"xyz")
         )

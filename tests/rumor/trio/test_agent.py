@@ -618,10 +618,7 @@ async def test_a_dual_stack_agent_talks_to_members_of_both_kinds() -> None:
             )
             await agent.set_meta({"k": name})
             await eventually(lambda name=name: dict(both.members[name].meta) == {"k": name})  # type: ignore[misc]
-        await trio.sleep(3 * FAST.probe_interval)
-
-        assert both.distance("four") is not None
-        assert both.distance("six") is not None
+        await eventually(lambda: None not in (both.distance("four"), both.distance("six")))
 
 
 async def test_an_external_listener_supplies_the_streams() -> None:

@@ -38,8 +38,8 @@ MODULES = {
     "version": "offline",
     **dict.fromkeys(COMMANDS, "operating"),
 }
-"""The module with the function `run` of each command; `queries` has those of all others. Only the
-one that is needed is imported."""
+"""The module whose `run` function implements each command; the default is `queries`. Only the
+module that is needed is imported."""
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -208,7 +208,7 @@ async def _set_agent_token(client: catalog.Catalog, options: argparse.Namespace)
 
 
 async def _explain(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show all rules of a token, or the one that decides about one question."""
+    """Show all rules of a token, or the rule that allows or denies one access."""
     if options.resource is None:
         _show_rules(await client.ask(ResolveToken(options.accessor)), options)
         return

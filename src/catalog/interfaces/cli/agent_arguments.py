@@ -72,7 +72,7 @@ def _add_server_flags(agent: argparse.ArgumentParser) -> None:
         "--bootstrap-expect",
         type=count,
         metavar="N",
-        help="the number of servers that found a new cluster together: 1, 3 or 5",
+        help="the number of servers that bootstrap a new cluster together: 1, 3 or 5",
     )
     agent.add_argument(
         "--data-dir",

@@ -148,18 +148,18 @@ def _add_demo(commands: Any) -> None:
         "demo",
         "run a cluster of real processes, kill some of them, and check that no data is lost",
         epilog="""\
-Three servers and a client agent start on free loopback ports, each with its own data directory;
-providers offer a service over HTTP, a consumer calls those it finds, writers write keys. Then the
-leader is killed, a provider, the client agent's node; at last the old leader comes back on its
-disk. Checked: no acknowledged write was lost, the consumer saw what it should, the restarted
-server caught up.
+The demo starts three servers and a client agent on free loopback ports. Providers offer an HTTP
+service, a consumer calls the providers that it finds, and writers write keys. The demo then kills
+the leader, a provider and the client agent's node, and restarts the old leader from its disk. It
+checks that no acknowledged write was lost, that the consumer saw each change, and that the
+restarted server caught up.
 
-With --datacenters 2 or 3 there are as many such clusters, some way apart. All providers of the
-first data centre are killed, and its consumer goes on with those of the next; they come back, and
-so does the consumer. Then the data centres are cut off from each other. Checked: each went on
-writing and reading, each could read what the others wrote once the cut was over, nothing was lost.
+With --datacenters 2 or 3 it starts several clusters with a simulated WAN between them. It kills all
+providers of the first data centre, so that the consumer fails over to the next one, and restarts
+them. Then it partitions the WAN. It checks that each data centre kept serving writes and reads,
+and could read the others' writes afterwards.
 
-Ends with status 1 where a check fails; leaves no process and no file.
+The exit status is 1 if a check fails. The demo leaves no process and no file behind.
 """,
     )
     demo.add_argument(
@@ -167,7 +167,7 @@ Ends with status 1 where a check fails; leaves no process and no file.
         type=seconds,
         default=DEMO_SECONDS,
         metavar="S",
-        help="seconds of undisturbed load before the first kill; the whole takes some 20 more "
+        help="seconds of undisturbed load before the first kill; the rest takes about 20 s "
         "(default: %(default)g)",
     )
     demo.add_argument(
@@ -175,7 +175,7 @@ Ends with status 1 where a check fails; leaves no process and no file.
         type=int,
         choices=(3, 5),
         default=3,
-        help="how many, in each data centre (default: %(default)s)",
+        help="the number of servers in each data centre (default: %(default)s)",
     )
     story = demo.add_mutually_exclusive_group()
     story.add_argument(
@@ -188,7 +188,7 @@ Ends with status 1 where a check fails; leaves no process and no file.
         type=int,
         choices=(1, 2, 3),
         default=1,
-        help="how many; with several, what fails is the way between them (default: %(default)s)",
+        help="the number of data centres; with several, the WAN fails (default: %(default)s)",
     )
     demo.add_argument(
         "--stay", action="store_true", help="keep the cluster and its web page running until Ctrl-C"

@@ -110,7 +110,7 @@ class Settings:
             raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
 
     def fixed(self, other: Settings) -> tuple[str, ...]:
-        """Return the names of settings that differ from others and need a restart."""
+        """Return the names of the changed settings that need a restart."""
         mine, theirs = self.config, other.config
         names = [
             one.name
@@ -144,7 +144,7 @@ def load_settings(path: Path) -> Settings:
         return parse_settings(path.read_text(encoding="utf-8"))
     except OSError as error:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
-    except ValueError as error:  # ConfigError, TOMLDecodeError and UnicodeDecodeError are
+    except ValueError as error:  # includes ConfigError, TOMLDecodeError and UnicodeDecodeError
         raise ConfigError(f"{path}: {error}") from error
 
 
@@ -218,7 +218,7 @@ def _tables(value: object, name: str) -> list[dict[str, Any]]:
 
 
 def _changed(value: Any, table: object, where: str) -> Any:
-    """Return a value with the fields that a table names changed."""
+    """Return a copy of a value, with the fields from a table replaced."""
     return _made(type(value), table, where, asdict(value, recurse=False))
 
 

@@ -35,7 +35,7 @@ from quorumkit.errors import first_error
 __all__ = ["run"]
 
 END_SECONDS: Final = 5.0
-"""Between SIGTERM and SIGKILL; shorter than the lock-delay, which keeps the key locked."""
+"""The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
 SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
     if not line:
         raise Failure("lock: name the program to run; see catalog lock --help", USAGE)
     if line[0].startswith("-"):
-        raise Failure(f"lock: {line[0]} is no program; write flags before KEY", USAGE)
+        raise Failure(f"lock: {line[0]} is not a program; write flags before KEY", USAGE)
     if shutil.which(line[0]) is None:
         raise Failure(f"lock: there is no program {line[0]!r}; nothing was locked", NO_PROGRAM)
     options.line = line

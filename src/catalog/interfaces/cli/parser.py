@@ -74,8 +74,8 @@ def add_asking(
     """Add the flags of a command that connects to an agent.
 
     Args:
-        parser: the command's.
-        again: they may stand before its verb as well.
+        parser: the command's parser.
+        again: the flags may also come before the subcommand.
         anywhere: any data centre can be asked.
 
     """

@@ -47,7 +47,9 @@ def _described(options: argparse.Namespace) -> tuple[Service, ...]:
     try:
         if options.file is not None:
             if options.name:
-                raise Failure("services register: give a name, or --file with all of it", USAGE)
+                raise Failure(
+                    "services register: give a name, or --file with the whole definition", USAGE
+                )
             return load_services(options.file)
         if not options.name:
             raise Failure("services register: give a name, or --file", USAGE)

@@ -182,7 +182,7 @@ async def _show(news: News, options: argparse.Namespace) -> None:
 
 
 async def _hand_over(value: dict[str, Any], line: str) -> None:
-    """Run a shell command with a value on its standard input, and wait for its end."""
+    """Run a shell command with a value on its standard input, and wait until it exits."""
     data = json.dumps(value, ensure_ascii=False).encode() + b"\n"
     done = await trio.run_process(["/bin/sh", "-c", line], stdin=data, check=False)
     if done.returncode:

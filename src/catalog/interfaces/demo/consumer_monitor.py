@@ -54,7 +54,7 @@ class ConsumerMonitor:
             await self._news.wait()
 
     async def wait_calls(self, count: int) -> None:
-        """Wait until so many more calls were answered."""
+        """Wait until this many more calls were answered."""
         goal = self.report.calls + count
         while self.report.calls < goal:
             await self._news.wait()
@@ -72,13 +72,13 @@ class ConsumerMonitor:
         summary.consumer_calls, summary.consumer_errors = report.calls, sum(report.errors.values())
         blamed = sorted(set(report.errors) & blameless)
         scene.check(report.wrong == 0, f"{report.wrong} answers of providers were wrong")
-        scene.check(not blamed, f"calls to {', '.join(blamed)}, which lived, failed")
+        scene.check(not blamed, f"calls to {', '.join(blamed)}, which were running, failed")
         scene.check(
             self.sees == sees, f"the consumer's list is {sorted(self.sees)}, not {sorted(sees)}"
         )
         scene.check(not self.went_back(), "the consumer saw an older list after a newer one")
 
     def went_back(self) -> bool:
-        """Whether a list was older than the one seen before it."""
+        """True if the consumer saw an older list after a newer one."""
         indexes = [index for index, _ in self.lists]
         return indexes != sorted(indexes)

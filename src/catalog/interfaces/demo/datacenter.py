@@ -88,7 +88,7 @@ class Datacenter:
                     return
 
     async def wait_joined(self, count: int) -> None:
-        """Wait until it knows all servers of so many data centres."""
+        """Wait until it knows all servers of this many data centres."""
         async with catalog.connect(self.address) as client:
             while True:
                 found = await client.ask(Datacenters())

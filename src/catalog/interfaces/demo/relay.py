@@ -44,7 +44,7 @@ class Gate:
     connections: int = 0
     """The number of open connections to the server."""
     packets: int = 0
-    """Datagrams, and pieces of connections."""
+    """The number of datagrams and stream chunks."""
     traffic: int = 0
     """Bytes in them, without the headers of IP, UDP and TCP."""
 
@@ -66,9 +66,9 @@ class Relay:
 
     nursery: trio.Nursery
     links: Mapping[tuple[str, str], Link]
-    """By data centre: from, to."""
+    """The links by source and destination data centre."""
     gates: dict[str, Gate] = field(factory=dict)
-    """By the server's own host."""
+    """The gates by their server's own host."""
     _transit: Transit[tuple[Gate, Gate, bytes]] = field(factory=lambda: Transit(DATAGRAMS_MAX))
     _nap: trio.CancelScope = field(factory=trio.CancelScope)
 

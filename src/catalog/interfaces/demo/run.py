@@ -113,7 +113,7 @@ async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
                 await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:
-        scene.fail(f"the demo did not come to its end within {limit:.0f} s")
+        scene.fail(f"the demo did not finish within {limit:.0f} s")
 
 
 def verdict(summary: Summary, keep: Path | None) -> list[str]:

@@ -60,28 +60,29 @@ class Summary:
     leader_before: str | None = None
     leader_after: str | None = None
     failover_s: float | None = None
-    """From the kill of the leader to the first acknowledgement of a write begun after it."""
+    """Seconds from killing the leader until a write that began afterwards was acknowledged."""
     acknowledged_writes: int = 0
     lost_writes: int | None = None
     """Acknowledged writes that were missing at the end; None if the check did not run."""
     provider_removed_s: float | None = None
-    """From the kill of a provider until it had left the consumer's list."""
+    """Seconds from killing a provider until it had left the consumer's list."""
     node_removed_s: float | None = None
-    """From the kill of the client agent's node until its services had left the list."""
+    """Seconds from killing the client agent's node until its services had left the list."""
     catch_up_s: float | None = None
-    """From the start of the old leader until it had applied what was committed by then."""
+    """Seconds from restarting the old leader until it had caught up."""
     wan_failover_s: float | None = None
-    """From the kill of all providers here until one of another data centre had answered."""
+    """Seconds from killing all local providers until a remote one answered."""
     wan_return_s: float | None = None
-    """From the start of new ones until the consumer called none elsewhere any more."""
+    """Seconds from restarting them until the consumer used only local providers."""
     wan_cut_local_writes_ok: bool | None = None
-    """Whether each data centre, cut off from all others, acknowledged writes and answered reads."""
+    """True if each data centre served writes and reads during the partition."""
     wan_heal_s: float | None = None
-    """From the end of the cut until each could read what the others wrote meanwhile."""
+    """Seconds from healing the partition until each could read the others' writes."""
     found_on_both_sides: bool | None = None
     """With `--partition`: true if each side found the instance that it registered in the split."""
     agreed_after_s: float | None = None
-    """From the end of that split until all agents found exactly the registered instances."""
+    """Seconds from the end of that split until all agents found exactly the registered
+    instances."""
     consumer_calls: int = 0
     consumer_errors: int = 0
     seconds: float = 0.0

@@ -46,7 +46,7 @@ class Story:
     ledger: Ledger = field(factory=Ledger)
     writers: list[Writer] = field(factory=list)
     providers: dict[str, tuple[AgentProcess, Child]] = field(factory=dict)
-    """Each with the agent that it is registered at."""
+    """The providers, each with the agent at which it is registered."""
     old_leader: AgentProcess = field(init=False)
 
     async def play(self) -> None:

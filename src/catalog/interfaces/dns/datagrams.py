@@ -47,7 +47,7 @@ class DatagramSocket:
     def __init__(self, bound: trio.socket.SocketType, *, anywhere: bool) -> None:
         self._socket = bound
         self._anywhere = anywhere
-        """Whether it listens on all addresses of the machine."""
+        """True if it listens on all addresses of the machine."""
 
     @classmethod
     async def open(cls, address: Address) -> DatagramSocket:

@@ -57,7 +57,8 @@ PREPARED_MAX: Final = 256
 SPELLINGS_SECONDS: Final = 1.0
 """Time for which `Spellings` uses a list of names, so that unknown names cause little work."""
 REVERSE_ENTRIES_PER_SECOND: Final = 500
-"""`ReverseIndex` is reused for one second for each this many nodes and instances."""
+"""`ReverseIndex` is cached for a time that grows with the catalog: one second per this many nodes
+and instances."""
 
 
 @frozen
@@ -67,7 +68,7 @@ class Found:
     records: Sequence[Record] = ()
     """The preferred ones first: a datagram may not hold all of them."""
     any_order: bool = False
-    """Whether those that fit may be shuffled, so that clients that use the first one are spread."""
+    """True if the records may be shuffled, which spreads clients that use the first one."""
 
 
 @frozen
@@ -76,16 +77,16 @@ class Prepared:
 
     instances: tuple[Instance, ...]
     fit: bool
-    """Whether any instance is fit for use."""
+    """True if any instance is usable."""
     records: tuple[tuple[int, Record], ...]
-    """Each with a number that looks random and never changes."""
+    """The records, each with a stable pseudo-random number."""
 
     def selection(self, client: str) -> Found:
         """Return the records in an order that only depends on the client.
 
-        A datagram holds the first few records of a large service. Clients such as HAProxy ask again
-        and again, and take a server that is missing in one response for a server that has failed.
-        So each client gets the same selection every time, and different clients different ones.
+        A datagram holds the first few records of a large service. Clients such as HAProxy poll, and
+        treat a server that is missing from one response as failed. So each client gets the same
+        selection every time, and different clients different ones.
         """
         own = _number(client.encode())
         ordered = sorted(self.records, key=lambda one: one[0] ^ own)

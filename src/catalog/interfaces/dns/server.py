@@ -1,7 +1,7 @@
 """The DNS server on UDP and TCP: a task for each query, and a named limit for everything.
 
-Too many queries at a time get no response by UDP, so clients ask again, and a closed connection by
-TCP. Names of other domains are passed to the recursors, if there are any.
+Under overload the server drops UDP queries, which clients retry, and closes new TCP connections.
+Names of other domains are passed to the recursors, if there are any.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ REMOTE_SECONDS_MAX: Final = 4.0
 GRACE_SECONDS: Final = 0.1
 """Time after which the server checks whether there is a server that could still answer."""
 ALIASES_MAX: Final = 3
-"""Aliases of aliases that are followed; Consul's number."""
+"""The longest chain of CNAME records that is followed, as in Consul."""
 PORT_ATTEMPTS_MAX: Final = 32
 """Attempts to find a port that is free for UDP and TCP."""
 

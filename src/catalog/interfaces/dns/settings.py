@@ -51,9 +51,9 @@ class DnsSettings:
     alt_domain: str = field(default="", validator=_check_domain)
     """A second domain with the same names; empty: none."""
     node_ttl: int = field(default=0, validator=_check_ttl)
-    """How long clients may cache the records of nodes; 0: not at all."""
+    """The time for which clients may cache node records; 0 disables caching."""
     service_ttl: int = field(default=0, validator=_check_ttl)
-    """The same for the records of services."""
+    """The time for which clients may cache service records."""
     only_passing: bool = False
     """Leave out instances with a warning as well, not only critical ones."""
     use_cache: bool = False
@@ -65,4 +65,4 @@ class DnsSettings:
     recursors: tuple[str, ...] = field(default=(), converter=strings, validator=_check_recursors)
     """`host:port` of resolvers for names outside of the domain; none: such names are refused."""
     recursor_timeout: float = field(default=2.0, validator=_check_timeout)
-    """How long to wait for each of the `recursors`."""
+    """The timeout for each of the `recursors`."""

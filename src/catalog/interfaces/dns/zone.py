@@ -46,7 +46,7 @@ class Endpoint:
     port: int = 0
     weight: int = 1
     own_address: bool = False
-    """Whether the address is that of the instance, and not of its node."""
+    """True if the address is that of the instance, and not of its node."""
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     """The node's metadata."""
 

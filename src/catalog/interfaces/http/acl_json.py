@@ -1,6 +1,7 @@
 """Tokens, policies and roles as Consul's JSON objects, and back.
 
-Consul has two ways to write an identity: as such, or as a templated policy. Here they are one.
+Consul has two ways to write an identity: directly, or as a templated policy. Here both forms are
+stored alike.
 """
 
 from __future__ import annotations
@@ -153,7 +154,7 @@ def _template(name: str) -> str:
 
 
 def seconds_of(text: str) -> float:
-    """Return a time (RFC 3339) in seconds since the epoch; raise `ValueError` if it is none."""
+    """Parse an RFC 3339 time into seconds since the epoch, or raise `ValueError`."""
     time = datetime.fromisoformat(text)
     if time.tzinfo is None:
         raise ValueError(f"{text!r} has no time zone")

@@ -168,7 +168,7 @@ async def templates(call: Call) -> Response:
 
 
 async def template(call: Call) -> Response:
-    """Return one of them."""
+    """Return one policy template."""
     await call.ask(Policies())
     return call.json(template_json(call.part("name", missing="Missing template name")))
 

@@ -153,7 +153,7 @@ async def _maintain(call: Call, service_id: str) -> Response:
 
 
 async def checks(call: Call) -> Response:
-    """Return the agent's checks by ID, without the one of gossip."""
+    """Return the agent's checks by ID, except `serfHealth`."""
     passes = filter_of(call, CHECK_FIELDS)
     found = [_check_json(call, one) for one in await call.ask(LocalChecks())]
     return call.json({one["CheckID"]: one for one in filter(passes, found)})
@@ -229,7 +229,7 @@ async def health_by_id(call: Call) -> Response:
 
 
 async def health_by_name(call: Call) -> Response:
-    """Return the health of all services of one name; the worst decides about the status."""
+    """Return the health of all services of one name; the worst decides the status."""
     name = call.part("service", missing="Missing service name")
     found = [one for one in await call.ask(LocalServices()) if one.name == name]
     if not found:

@@ -109,7 +109,9 @@ class Fields:
     def number(self, name: str, default: int = 0) -> int:
         """Return a whole number."""
         value = self._take(name, (int, float), "a number", default)
-        if isinstance(value, bool) or value % 1 != 0:  # which infinity and NaN are not either
+        if (
+            isinstance(value, bool) or value % 1 != 0
+        ):  # infinity and NaN are not whole numbers either
             raise self._wrong(name, "a whole number")
         return int(value)
 

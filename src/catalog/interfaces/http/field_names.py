@@ -28,7 +28,7 @@ CHECK: Final = _names(
     "AliasNode AliasService SuccessBeforePassing FailuresBeforeWarning FailuresBeforeCritical "
     "DeregisterCriticalServiceAfter H2PingUseTLS"
 )
-"""Of a check that an agent runs."""
+"""The fields of a check that an agent runs."""
 CHECK_STATE: Final = _names(
     "Node CheckID Name Status Notes Output ServiceID ServiceName ServiceTags Type Interval Timeout "
     "ExposedPort Definition"

@@ -20,7 +20,7 @@ WAIT_SECONDS_DEFAULT: Final = 300.0
 WAIT_SECONDS_MAX: Final = 600.0
 """Consul's limits of a blocking query."""
 CACHED_SECONDS_MAX: Final = 3 * 86400.0
-"""Greatest age of a response to `?cached`, where the client sets none: Consul keeps one as long."""
+"""The maximum age of a `?cached` response if the client sets none, as in Consul."""
 NUMBER_MAX: Final = 2**64 - 1
 
 TRUE: Final = {"1", "t", "T", "true", "TRUE", "True"}

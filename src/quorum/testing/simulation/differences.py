@@ -30,7 +30,7 @@ def _is_about_sessions(command: bytes) -> bool:
 
 
 def _name(command: bytes) -> str:
-    """The name of a class's command, or the bytes."""
+    """Return the name of a replicated object's command, or else its bytes."""
     command = without_envelope(command)
     match _plain(command):
         case [str(name), _]:
@@ -39,7 +39,7 @@ def _name(command: bytes) -> str:
 
 
 def _place(one: bytes, other: bytes) -> str:
-    """The first field in which two snapshots differ, if they are of objects with fields."""
+    """Return the first field in which two snapshots of replicated objects differ."""
     ours, theirs = _plain(_without_sessions(one)), _plain(_without_sessions(other))
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for field, value in ours.items():

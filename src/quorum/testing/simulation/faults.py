@@ -53,7 +53,7 @@ class Faults:
 
     @classmethod
     def draw(cls, random: Random) -> Faults:
-        """One seed's mix: each kind is present in about half of the seeds."""
+        """Draw the faults for one seed. Each kind occurs in about half of the seeds."""
 
         def sometimes(worst: float) -> float:
             return random.random() * worst if random.random() < 0.5 else 0.0
@@ -99,7 +99,7 @@ class Pace:
 
 
 def draw_config(random: Random) -> Config:
-    """A cluster's settings: usual timing, and limits small enough to be met."""
+    """Draw a cluster's settings, with usual timing and limits small enough to be reached."""
     heartbeat = random.choice((0.05, 0.1, 0.2))
     election_timeout = heartbeat * random.choice((3, 5, 10))
     protections = random.random() < 0.9

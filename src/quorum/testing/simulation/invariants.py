@@ -116,7 +116,7 @@ class Invariants:
         self.views[name] = View(log, term=recovered.term, members=log.members)
 
     def crashed(self, name: NodeId) -> None:
-        """The server stopped: it answers no reads, whatever lease it held."""
+        """Record that a server has stopped, which ends its lease."""
         self.views[name].lease_end = float("-inf")
 
     def wiped(self, name: NodeId, empty: SimulatedDisk) -> None:
@@ -126,7 +126,7 @@ class Invariants:
         self._terms.pop(name, None)
 
     def synced(self, name: NodeId, order: Persist) -> None:
-        """A write of this server has become durable (at a sync, or by luck before a crash)."""
+        """Check a write that has become durable, by a sync or by chance before a crash."""
         if order.term < self._terms.get(name, 0):
             raise Violation("Term durability", f"{name} went back to term {order.term}")
         self._terms[name] = order.term
@@ -180,7 +180,7 @@ class Invariants:
         *,
         lease_end: float = float("-inf"),
     ) -> None:
-        """A step is complete; compare with the state before it. Times are true times."""
+        """Compare a server's state before and after a step. Times are true times."""
         view = self.views[name]
         view.lease_end = lease_end
         before = (view.role, view.term)
@@ -225,7 +225,7 @@ class Invariants:
     # The machine
 
     def applied(self, name: NodeId, index: Index, result: Any) -> bool:
-        """A machine gave this result; return whether it is the first to apply this entry."""
+        """Check a result; return whether this server is the first to apply the entry."""
         news = index not in self._results
         first = self._results.setdefault(index, result)
         if first != result:

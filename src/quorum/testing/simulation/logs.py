@@ -36,7 +36,7 @@ class Log:
     base: tuple[Term, Chain] = (0, 0)
     """Term and chain of the entry before `first`."""
     configurations: list[tuple[Index, Members]] = Factory(list)
-    """Those in the log, after the one of the mark."""
+    """The snapshot's configuration, followed by those in the log."""
     last_stamp: int = 0
     """Cluster time of the entry that was written last."""
 
@@ -68,7 +68,7 @@ class Log:
         return self.configurations[-1]
 
     def at(self, index: Index) -> tuple[Term, Chain] | None:
-        """Term and chain at an index; None before or after what is kept."""
+        """Return the term and chain hash at an index, or None outside the log."""
         place = index - self.first
         if 0 <= place < len(self.terms):
             return self.terms[place], self.chains[place]

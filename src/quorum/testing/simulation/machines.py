@@ -30,18 +30,18 @@ class Lists(CommandMachine):
         self.lists: dict[str, list[int]] = {}
 
     def command(self, entry: Entry) -> tuple[int, ...]:
-        """Append; the result is the list as it then stands."""
+        """Append the number and return the whole list."""
         name, number = entry.payload.decode().split()
         values = self.lists.setdefault(name, [])
         values.append(int(number))
         return tuple(values)
 
     def read(self, name: str) -> tuple[int, ...]:
-        """The list as it stands."""
+        """Return the current list."""
         return tuple(self.lists.get(name, ()))
 
     def snapshot(self) -> bytes:
-        """JSON with sorted names."""
+        """Return the lists as JSON with sorted names."""
         return json.dumps(self.lists, sort_keys=True).encode()
 
     def restore(self, snapshot: bytes) -> None:
@@ -59,7 +59,7 @@ class Workload:
     """Draws a command; all randomness must come from the generator that it is given."""
 
     def write(self, random: Random, unique: int) -> tuple[str, bytes]:
-        """A command, and the name of the part of the state that it is about."""
+        """Return a command, and the name of the part of the state that it changes."""
         del unique
         return "", self.command(random)
 
@@ -101,12 +101,12 @@ class ListsWorkload(Workload):
         )
 
     def write(self, random: Random, unique: int) -> tuple[str, bytes]:
-        """An append of this unique number to one of two lists now in use."""
+        """Return a command that appends this unique number to one of the two current lists."""
         key = f"{'xy'[random.randrange(2)]}{unique // (2 * KEY_LIFE)}"
         return key, f"{key} {unique}".encode()
 
     def read(self, machine: StateMachine, key: str) -> tuple[int, ...]:
-        """The whole list."""
+        """Return the whole list."""
         assert isinstance(machine, Sessions)
         assert isinstance(machine.machine, Lists)
         return machine.machine.read(key)

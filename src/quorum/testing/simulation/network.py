@@ -36,7 +36,7 @@ class Network:
         return (sender, to) not in self._cut
 
     def copies(self, sender: NodeId, to: NodeId) -> tuple[float, ...]:
-        """After how many seconds each copy of a message arrives; empty if none ever does."""
+        """Return the delay in seconds of each copy of a message; an empty result means loss."""
         if not self.open(sender, to):
             self.counts["cut"] += 1
             return ()

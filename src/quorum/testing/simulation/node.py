@@ -21,7 +21,7 @@ Task: TypeAlias = Apply | Snapshot | tuple[Restore, bytes]
 
 @define(eq=False, kw_only=True)
 class Node:
-    """One server. What is not on the disk is lost when it crashes."""
+    """One server. A crash loses everything that is not on its disk."""
 
     id: NodeId
     config: Config
@@ -60,7 +60,7 @@ class Node:
         return self.offset + self.rate * now
 
     def true_time(self, local: float) -> float:
-        """The true time at which its clock shows this."""
+        """Return the true time at which the server's clock shows this time."""
         return (local - self.offset) / self.rate
 
     def alarm(self) -> float:

@@ -54,7 +54,7 @@ class SimulatedDisk:
 
     @classmethod
     def bootstrap(cls, members: Members, server_id: ServerId = "") -> SimulatedDisk:
-        """The disk of a server that has never run."""
+        """Return the disk of a server that has never run."""
         return cls(mark=SnapshotMark(members=members), server_id=server_id)
 
     @property
@@ -68,7 +68,7 @@ class SimulatedDisk:
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 
     def term_at(self, index: Index) -> Term | None:
-        """The term of a durable entry; None if it is not there (or no longer: see `mark`)."""
+        """Return the term of a durable entry, or None if it is missing or compacted."""
         if index == self.mark.index:
             return self.mark.term
         if index == self.first - 1:
@@ -81,14 +81,14 @@ class SimulatedDisk:
         return self.mark.index >= index or self.term_at(index) == term
 
     def begin(self) -> bool:
-        """Start to write everything that waits; False if there is nothing or a write is on."""
+        """Start writing the queue; return False if it is empty or a write is in progress."""
         if self.writing or not self.queue:
             return False
         self.writing = len(self.queue)
         return True
 
     def finish(self) -> list[Order]:
-        """The write under way is durable; return the orders that it carried."""
+        """Complete the current write and return its operations."""
         done, self.queue = self.queue[: self.writing], self.queue[self.writing :]
         self.writing = 0
         for order in done:
@@ -96,7 +96,7 @@ class SimulatedDisk:
         return done
 
     def crash(self, random: Random) -> list[Order]:
-        """Power fails: a random prefix of the orders under way survives; return it."""
+        """Simulate a power cut; return the random prefix of pending operations that survives."""
         survivors = self.queue[: random.randint(0, len(self.queue))]
         for order in survivors:
             self._carry_out(order)

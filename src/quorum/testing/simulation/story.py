@@ -206,7 +206,7 @@ def describe_fault(name: str, text: str, seconds: float) -> str:
 
 
 def span(first: Index, last: Index) -> str:
-    """Entries by their indexes."""
+    """Describe a range of entries by their indexes."""
     return f"entry {first}" if first == last else f"entries {first} to {last}"
 
 

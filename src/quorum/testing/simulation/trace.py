@@ -50,7 +50,7 @@ class Scene:
     """The first entry that it still has."""
     told: story.Caption
     log: tuple[Index, tuple[tuple[Term, str], ...]] | None = None
-    """From this index on its log has these entries now, a term and a text each; None: as before."""
+    """The index from which the log changed, with each entry's term and text; None if unchanged."""
 
 
 class Fate(Enum):
@@ -141,7 +141,7 @@ class Trace:
             self._show(now, statistics, told, [e for e in effects if isinstance(e, Persist)])
 
     def started(self, now: float, statistics: Statistics, entries: Entries) -> None:
-        """A server has started, with these entries on its disk."""
+        """Record that a server has started with these entries on its disk."""
         self.note(now, statistics.id, "starts")
         if self.keep:
             told = story.Caption(f"{statistics.id} starts, with what is on its disk.")
@@ -172,7 +172,7 @@ class Trace:
     def sent(
         self, now: float, sender: NodeId, to: NodeId, message: Message, delay: float | None
     ) -> Flight | None:
-        """A copy of a message leaves, to arrive after this delay; None: the network lost it.
+        """Record a copy of a message that arrives after this delay, or is lost if that is None.
 
         Pass the result to `ended` when the message arrives. The hash already covers `Send` effects.
         """
@@ -218,7 +218,7 @@ class Trace:
 
 
 def brief(value: object) -> str:
-    """A value on one short line: field values without what is empty."""
+    """Format a value on one short line, omitting empty fields."""
     match value:
         case Entries():
             return f"[{value.first}..{value.last} terms {_runs(value.terms)}]"

@@ -236,7 +236,7 @@ class World:
             self._set_alarm(node)
 
     def _count_leases(self, events: list[Event], effects: list[Effect]) -> None:
-        """A read that is answered in the step in which it came was answered without a round."""
+        """Count lease reads: those that are answered in the step in which they arrive."""
         leased = [
             event.tag
             for event in events

@@ -81,7 +81,7 @@ class Channel:
         self._line: _Line | None = None
 
     async def request(self, seconds: float, *fields: object) -> Any:
-        """Make one attempt, wait so long for the reply, and return its result.
+        """Make one attempt with a timeout, and return its result.
 
         Raises `Unavailable` if the request had no effect, and `Indeterminate` if that is unknown.
         """

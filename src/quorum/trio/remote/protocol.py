@@ -83,5 +83,5 @@ def result_of(reply: list[Any]) -> Any:
 
 
 def digest(answer: bytes) -> bytes:
-    """Return what a client sends to say which answer to a watch it has already."""
+    """Return the digest by which a client identifies its last answer to a watch."""
     return blake2b(answer, digest_size=16).digest()

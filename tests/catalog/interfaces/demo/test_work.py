@@ -174,7 +174,7 @@ async def test_a_monitor_reports_unexpected_errors() -> None:
     monitor.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
     assert scene.summary.failed == [
         "1 answers of providers were wrong",
-        "calls to a, which lived, failed",
+        "calls to a, which were running, failed",
         "the consumer's list is ['a'], not ['b']",
     ]
 
