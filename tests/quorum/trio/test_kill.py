@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections import Counter
@@ -20,7 +21,6 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from benchmarks.cluster import free_ports
 from quorum import (
     Config,
     JournalStorage,
@@ -219,6 +219,8 @@ class Run:
         """Wait until so many further requests have succeeded."""
         goal = self.counts["append"] + self.counts["read"] + requests
         while self.counts["append"] + self.counts["read"] < goal:  # noqa: ASYNC110
+            for node in self.nodes.values():
+                assert node.process.returncode is None, f"{node.name} ended by itself"
             await trio.sleep(0.01)
 
     async def final(self, name: str, key: str) -> list[int]:
@@ -231,10 +233,23 @@ class Run:
             await trio.sleep(0.05)
 
 
+def free_addresses(random: Random) -> dict[str, str]:
+    """Ports below those that the system gives to outgoing connections."""
+    addresses: dict[str, str] = {}
+    while len(addresses) < len(NAMES):
+        port = random.randrange(20_000, 32_000)
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        addresses[NAMES[len(addresses)]] = f"127.0.0.1:{port}"
+    return addresses
+
+
 async def play(directory: Path, random: Random) -> tuple[Run, dict[str, list[list[int]]]]:
     """Run the load and the kills, then read every list at every server."""
-    ports = zip(NAMES, free_ports(len(NAMES)), strict=True)
-    addresses = json.dumps({name: f"127.0.0.1:{port}" for name, port in ports})
+    addresses = json.dumps(free_addresses(Random()))
     nodes = {}
     for name in NAMES:
         home = directory / name
