@@ -71,7 +71,7 @@ def autojump_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """One more than there are processors: many tests wait for processes that they started."""
+    """Use one worker more than there are CPUs, because many tests wait for child processes."""
     return (os.cpu_count() or 1) + 1
 
 
@@ -82,7 +82,7 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_report_header() -> str:
-    """How to repeat this run."""
+    """Say how to repeat this run."""
     return f"seed: {os.environ[SEED_VARIABLE]} (to repeat: {SEED_VARIABLE}=<seed> pytest ...)"
 
 

@@ -22,7 +22,7 @@ REPORTED = {"throughput", "latency", "reads", "failover", "core", "growth"}
 
 @pytest.mark.parametrize("name", [name for name in BENCHMARKS if name not in REPORTED])
 def test_a_benchmark_runs_and_prints_its_ratios(name):
-    """In its quick mode, as a table."""
+    """It runs in its quick mode and prints a table."""
     if name == "page" and CHROMIUM is None:
         pytest.skip(NO_CHROMIUM)
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
@@ -42,7 +42,7 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
 
 
 def test_features_are_measured_against_the_core_without_them():
-    """By batch size, each with its ratio to everything switched off."""
+    """Each batch size has ratios to the core with all features off."""
     line = [sys.executable, "-m", "benchmarks", "core", "--features", "--quick", "--json"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=True)
     rows = json.loads(done.stdout)["rows"]
@@ -69,7 +69,7 @@ def test_a_peer_is_a_name_or_a_command():
 
 
 def test_the_node_program_serves_the_harness(tmp_path):
-    """One node, alone: ready, leader, a load with a result."""
+    """A single node becomes ready, leads, and reports the result of a load."""
     command = [sys.executable, str(ROOT / "benchmarks" / "node.py"), "--id", "0"]
     command += ["--peers", "127.0.0.1:0", "--dir", str(tmp_path)]
     with subprocess.Popen(

@@ -21,7 +21,7 @@ DEPLOY = Path(__file__).resolve().parents[1] / "deploy"
 
 @pytest.mark.parametrize("name", ["grafana.json", "alerts.yml"])
 async def test_dashboard_and_alerts_ask_for_metrics_that_there_are(autojump_clock, name):
-    """By name; a metric that is renamed leaves no empty panel behind."""
+    """A renamed metric must not leave an empty panel behind."""
     registry = CollectorRegistry()
     async with open_cluster(Counter) as cluster:
         with exported((await cluster.leader()), registry):

@@ -21,7 +21,7 @@ EXAMPLES = [
 
 @pytest.mark.parametrize(("code", "printed"), EXAMPLES)
 def test_an_example_prints_what_the_page_says(code, printed, tmp_path):
-    """In a file of its own, warnings being errors."""
+    """It runs as a separate file, with warnings treated as errors."""
     path = tmp_path / "example.py"
     path.write_text(code)
     line = [sys.executable, "-W", "error", str(path)]

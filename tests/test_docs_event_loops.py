@@ -26,7 +26,7 @@ EXAMPLES = dict(re.findall(r"<!-- example: (\w+) -->\n```python\n(.*?)```", TEXT
     [("asyncio", "[1, 2, 3]\n"), ("blocking", "we have it: True\nit is free: True\n")],
 )
 def test_the_examples_run_as_written(name, printed):
-    """In a process of their own, warnings being errors."""
+    """Each runs in a separate process, with warnings treated as errors."""
     line = [sys.executable, "-W", "error", "-c", EXAMPLES[name]]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
 
@@ -34,7 +34,7 @@ def test_the_examples_run_as_written(name, printed):
 
 
 def test_the_lifespan_ends_the_process_when_the_server_fails(monkeypatch):
-    """By the signal that web servers end by."""
+    """It raises SIGTERM, which makes web servers shut down."""
     signals, app, broken = [], SimpleNamespace(state=SimpleNamespace()), []
 
     def fail(_name, _number):

@@ -63,7 +63,7 @@ def test_every_event_is_documented_with_its_fields(package):
 
 
 def test_the_formatter_in_the_docs_writes_json_lines():
-    """As printed there, in a process of its own."""
+    """The formatter runs as printed, in a separate process."""
     snippet = re.findall(r"```python\n(import json, logging.*?)```", TEXT, re.DOTALL)[0]
     program = f"{snippet}\nlogging.getLogger('quorum').info('%(a)s!', {{'a': 1}}, extra={{'a': 1}})"
     done = subprocess.run(

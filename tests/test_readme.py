@@ -34,7 +34,7 @@ def example(name: str) -> str:
     ],
 )
 def test_the_examples_run_as_written(name, printed):
-    """In a process of their own, warnings being errors."""
+    """Each runs in a separate process, with warnings treated as errors."""
     line = [sys.executable, "-W", "error", "-c", example(name)]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
 

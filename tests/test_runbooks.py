@@ -1,7 +1,7 @@
 """The runbooks do what they say: their commands, as they stand in the page, on real processes.
 
-Three things differ from a real night. Hosts are on a loopback network of this run's own, paths are
-in its directory, and `systemctl` is `fake_systemctl.py`, which starts what the unit files say.
+Three things differ from production. Hosts are on a loopback network of this run's own, paths are in
+its directory, and `systemctl` is `fake_systemctl.py`, which starts what the unit files say.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PAGE = (ROOT / "docs" / "operations.md").read_text()
 FAKE = Path(__file__).with_name("fake_systemctl.py")
 SECONDS_MAX = 150.0
-"""For all commands of a runbook."""
+"""The timeout for all commands of a runbook."""
 
 STORIES = {
     "a day, and two fires": (
@@ -37,7 +37,8 @@ STORIES = {
     "a bad disk": ("A disk is lost, or damaged",),
     "wrong data": ("Back up", "Restore a backup", "Rebuild the cluster"),
 }
-"""Runbooks that are followed one after the other, by three servers that were well before."""
+"""Runbooks that are followed one after the other, by three servers that are healthy at the
+start."""
 
 
 def commands() -> dict[str, str]:
@@ -89,7 +90,7 @@ class Night:
         return done.stdout
 
     def cut_power(self, *units: str) -> None:
-        """End them at once, as they are."""
+        """Kill these units with SIGKILL."""
         for unit in units:
             pid = self.home / "run" / f"{unit}.pid"
             os.kill(int(pid.read_text()), signal.SIGKILL)

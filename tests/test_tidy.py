@@ -80,7 +80,7 @@ def test_files_and_functions_are_short(path):
     ids=name_of,
 )
 def test_cores_and_simulators_are_deterministic(path):
-    """No clock, no global chance, no sets iterated where order could reach an effect."""
+    """They use no clock, no global randomness and no iteration over sets."""
     tree = ast.parse(path.read_text())
     allowed = {"random", "time", "os"} if path.name == "__main__.py" else set()
     parts = path.relative_to(ROOT).parts
@@ -102,7 +102,7 @@ def test_cores_and_simulators_are_deterministic(path):
 
 @pytest.mark.parametrize("path", TESTS, ids=name_of)
 def test_every_test_says_what_fact_it_shows(path):
-    """One sentence, in its docstring."""
+    """Each test has a docstring."""
     for node in ast.walk(ast.parse(path.read_text())):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and is_test(node.name):
             assert ast.get_docstring(node), f"{node.name} has no docstring"

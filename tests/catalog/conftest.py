@@ -39,7 +39,7 @@ class Agents:
         return open_catalog(AgentConfig(name, **settings))
 
     async def start(self, name: str, **settings: Any) -> Agent:
-        """Start an agent; any free port, gossip fast enough for tests."""
+        """Start an agent on a free port, with fast gossip."""
         agent: Agent = await self.nursery.start(self._run, name, settings)
         return agent
 
@@ -48,7 +48,7 @@ class Agents:
         return await self.start(name, server=True, data_dir=self.directory / name, **settings)
 
     async def start_three(self, **settings: Any) -> dict[str, Agent]:
-        """Start three servers that found a cluster, and wait for their leader."""
+        """Start three servers that bootstrap a cluster, and wait for their leader."""
         servers: dict[str, Agent] = {}
         for name in ("s1", "s2", "s3"):
             join = [servers["s1"].address] if servers else []
@@ -79,7 +79,7 @@ class Agents:
 
 @pytest.fixture
 async def agents(nursery: trio.Nursery, tmp_path: Path) -> Agents:
-    """No agents yet; all that are started end with the test."""
+    """A factory for agents, which are stopped at the end of the test."""
     return Agents(nursery, tmp_path)
 
 
@@ -89,7 +89,7 @@ def eventually() -> Callable[[Callable[[], Awaitable[bool]]], Awaitable[None]]:
 
     async def eventually(holds: Callable[[], Awaitable[bool]]) -> None:
         with trio.fail_after(PATIENCE):
-            while not await holds():  # noqa: ASYNC110 - nobody rings for everything
+            while not await holds():  # noqa: ASYNC110 - conditions have no event
                 await trio.sleep(0.02)
 
     return eventually

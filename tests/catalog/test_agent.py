@@ -111,7 +111,7 @@ async def test_keys_are_compared_and_set():
         assert ("other",) == await agent.keys()
 
 
-async def test_a_waiting_question_is_answered_by_a_change():
+async def test_a_change_ends_a_blocking_query():
     """`wait_change` returns when its service changes, and else when its time is up."""
     async with open_catalog(DEV) as agent:
         index = await agent.register(Service("web"))
@@ -144,7 +144,7 @@ async def test_a_stale_answer_says_how_old_it_may_be():
 
 
 async def test_a_heartbeat_needs_a_ttl_check():
-    """Reports on what is not there are refused, from near and from afar, and harm nothing."""
+    """Local and remote reports for unknown checks are refused, and change nothing."""
     async with open_catalog(DEV) as agent, connect(agent.address) as client:
         for catalog in (agent, client):
             with pytest.raises(NotRegistered, match="no service 'web'"):
@@ -177,7 +177,7 @@ async def test_errors_in_the_block_come_out_as_they_are():
             raise KeyError("mine")
 
 
-async def test_info_speaks_of_roles_and_indexes():
+async def test_info_has_roles_and_indexes():
     """These are the fields that `catalog info` shows."""
     async with open_catalog(DEV) as agent:
         await agent.put("a", b"1")
@@ -192,7 +192,7 @@ async def test_info_speaks_of_roles_and_indexes():
         assert {"dev": agent.address} == info["peers"]
 
 
-async def test_what_was_written_is_there_after_a_restart(tmp_path: Path):
+async def test_data_survives_a_restart(tmp_path: Path):
     """A server with a directory keeps keys; it needs no `bootstrap_expect` the second time."""
     settings: dict[str, Any] = {
         "server": True,
@@ -212,7 +212,7 @@ async def test_what_was_written_is_there_after_a_restart(tmp_path: Path):
 
 
 async def test_a_taken_port_is_named(tmp_path: Path):
-    """For TCP and for UDP."""
+    """This holds for TCP and for UDP."""
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
         with socket.socket(socket.AF_INET, kind) as taken:
             taken.bind(("127.0.0.1", 0))
@@ -272,7 +272,7 @@ async def test_an_unreachable_join_address_is_an_error():
 
 
 async def test_a_broken_disk_stops_the_agent(monkeypatch: pytest.MonkeyPatch):
-    """The block is cancelled, and the reason raised in one piece."""
+    """The block is cancelled, and the reason raised without an exception group."""
 
     class Broken(MemoryStorage):
         def persist_nowait(self, order):

@@ -104,7 +104,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
 
 
 async def test_the_services_of_a_dead_client_leave_the_healthy_ones(agents, eventually):
-    """Gossip finds out, the leader writes it down, subscribers see it."""
+    """Gossip detects the failure, the leader records it, and subscribers see it."""
     servers = await agents.start_three()
     client = await agents.start("c1", join=[servers["s1"].address])
     await client.register(Service("web", "dead"))
@@ -139,7 +139,7 @@ async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
 
 
 async def test_without_a_majority_reads_go_stale_and_writes_fail(agents, eventually):
-    """A lone server says so, keeps answering stale questions, and registers later."""
+    """A lone server reports the outage, answers stale reads, and registers services later."""
     servers = await agents.start_three(hold=0.5)
     await servers["s1"].put("key", b"old")
 
@@ -175,7 +175,7 @@ async def test_without_a_majority_reads_go_stale_and_writes_fail(agents, eventua
     await eventually(is_registered)
 
 
-async def test_servers_that_expect_different_numbers_found_nothing(agents, eventually, caplog):
+async def test_servers_with_different_bootstrap_expect_do_not_bootstrap(agents, eventually, caplog):
     """They say what to do, and take no requests."""
     caplog.set_level(logging.ERROR, logger="catalog")
     first = await agents.start_server("s1", bootstrap_expect=4)
@@ -193,7 +193,7 @@ async def test_servers_that_expect_different_numbers_found_nothing(agents, event
 
 
 async def test_other_clusters_are_refused(agents):
-    """By name, when joining and when connecting."""
+    """The cluster name is checked when an agent joins and when a client connects."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     with pytest.raises(StartError, match="see that its cluster is 'other'"):
         async with agents.open("c1", cluster="other", join=[first.address]):

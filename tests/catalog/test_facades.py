@@ -90,7 +90,7 @@ def test_a_service_is_registered_for_a_block(registry):
 
 
 def test_a_subscription_is_iterated(registry):
-    """A view, then changes; `next` has a limit."""
+    """It yields a view and then changes, and `next` can time out."""
     with registry.subscribe("sub") as sub:
         assert isinstance(next(sub), View)
         with fail_after(0.05), pytest.raises(TimeoutError):
@@ -158,7 +158,7 @@ def test_a_session_may_hold_several_keys(registry):
     assert () == registry.sessions()
 
 
-def test_the_end_of_a_connection_lets_go(address):
+def test_closing_a_connection_releases_its_locks(address):
     """The locks of other threads are released, and those threads are woken."""
     outcomes, holds = [], threading.Event()
 

@@ -23,8 +23,8 @@ def values(text):
     }
 
 
-async def test_a_server_tells_of_itself_of_gossip_and_of_consensus(agents):
-    """Asked from outside, or in a registry of one's own."""
+async def test_a_server_exports_catalog_gossip_and_raft_metrics(agents):
+    """They are available by request, and in the application's own Prometheus registry."""
     server = await agents.start("s1", server=True, bootstrap_expect=1, bind_wan="127.0.0.1:0")
     client = await agents.start("c1", join=[server.address])
     await server.register(Service("web", checks=[TtlCheck(60.0, id=one) for one in "ab"]))

@@ -53,7 +53,7 @@ DEV = AgentConfig.dev(bind="127.0.0.1:0")
 
 @pytest.fixture
 async def agent() -> AsyncIterator[Agent]:
-    """A server by itself, whose node the catalog knows and calls well."""
+    """A single server whose node is registered and healthy."""
     async with open_catalog(DEV) as agent:
         with trio.fail_after(20):
             await agent.wait_leader()
@@ -62,7 +62,7 @@ async def agent() -> AsyncIterator[Agent]:
 
 
 async def node_is(agent: Agent, status: Status) -> None:
-    """Wait until gossip's word about the agent's node is in the catalog."""
+    """Wait until the catalog has the gossip health of the agent's node."""
     after: int | None = None
     while True:
         reply = await agent.ask(GetNode(agent.name, after=after))
@@ -71,7 +71,7 @@ async def node_is(agent: Agent, status: Status) -> None:
         after = reply.index
 
 
-async def test_a_question_waits_for_its_own_news_only(agent):
+async def test_a_blocking_query_waits_for_its_own_key_only(agent):
     """A key's reader is answered when that key changes; another key leaves it waiting."""
     index = await agent.put("a", b"1")
     replies = []
@@ -102,7 +102,7 @@ async def test_a_blocking_query_times_out_with_the_current_state(agent):
 
 
 async def test_a_stale_answer_that_is_too_old_is_not_given(agent):
-    """With a bound the read waits for the leader instead, and is as good as new."""
+    """With `max_stale` the read goes to the leader instead, and is current."""
     await agent.put("a", b"1")
     reply = await agent.ask(Get("a", consistency=Consistency.STALE, max_stale=0.0))
 
@@ -110,7 +110,7 @@ async def test_a_stale_answer_that_is_too_old_is_not_given(agent):
 
 
 async def test_a_lock_has_one_holder_and_a_token(agent):
-    """Through the methods that users have; the second waits for the first to let go."""
+    """The test uses the public methods. The second session must wait for the release."""
     one = await agent.create_session(agent.name, ttl=30, lock_delay=0)
     two = await agent.create_session(agent.name, ttl=30)
     token = await agent.acquire("jobs", one, b"one")
@@ -128,7 +128,7 @@ async def test_a_lock_has_one_holder_and_a_token(agent):
 
 
 async def test_a_session_is_renewed_or_ends(agent):
-    """Only while it is there, and at the latest after twice its TTL."""
+    """Without renewals it ends within twice its TTL, and cannot be renewed afterwards."""
     session = await agent.create_session(agent.name, ttl=0.3)
     for _ in range(4):
         await trio.sleep(0.1)
@@ -141,8 +141,8 @@ async def test_a_session_is_renewed_or_ends(agent):
     assert not await agent.renew_session(session)
 
 
-async def test_a_transaction_is_done_or_not(agent):
-    """All of it, with values; or nothing, with the reasons. Reading alone writes nothing."""
+async def test_a_transaction_is_atomic(agent):
+    """It returns all values, or fails with the reasons. A read-only one writes nothing."""
     done = await agent.transact([ExpectAbsent("a"), PutKey("a", b"1"), ReadKey("a")])
     assert b"1" == done.parts[2].values[0].value
 
@@ -156,7 +156,7 @@ async def test_a_transaction_is_done_or_not(agent):
 
 
 async def test_keys_are_followed_through_another_agents_connection(agent):
-    """First what there is, then each change in order."""
+    """The subscription delivers the current keys, and then each change in order."""
     await agent.put("config/a", b"1")
     async with connect(agent.address) as client, client.subscribe_keys("config/") as config:
         with trio.fail_after(20):
@@ -173,7 +173,7 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
             ]
 
 
-async def test_what_is_registered_from_outside_stays(agent):
+async def test_external_registrations_stay(agent):
     """An external node keeps its service and its externally run check."""
     operations: list[Operation] = [
         RegisterNode(Node("router", "10.9.9.9")),
@@ -190,7 +190,7 @@ async def test_what_is_registered_from_outside_stays(agent):
 
 
 async def test_the_agents_own_checks_and_maintenance_reach_the_catalog(agent):
-    """A check alone, fed by reports; an alias of its service; and maintenance for a while."""
+    """This covers a separate TTL check, an alias check and maintenance mode."""
     await agent.register(Service("web", checks=[TtlCheck(60, status=Status.PASSING)]))
     await agent.ask(RegisterLocalCheck(TtlCheck(60, id="extra"), "web"))
     await agent.ask(RegisterLocalCheck(AliasCheck("web", id="mirror"), ""))
@@ -208,7 +208,7 @@ async def test_the_agents_own_checks_and_maintenance_reach_the_catalog(agent):
 
 
 async def until_healthy(agent: Agent, count: int) -> None:
-    """Wait until so many instances of "web" are healthy."""
+    """Wait until this many instances of "web" are healthy."""
     after: int | None = None
     while True:
         reply = await agent.ask(Lookup("web", after=after))
@@ -234,7 +234,7 @@ async def test_a_session_ends_with_a_check_of_its_service(agent):
 
 
 async def test_a_check_may_be_replaced_by_another_kind(agent, unused_address):
-    """Registered again under its id it is run as it says now."""
+    """A check that is registered again under its ID runs with the new definition."""
     await agent.ask(RegisterLocalCheck(TtlCheck(60, id="c", status=Status.PASSING), ""))
     await agent.ask(RegisterLocalCheck(TcpCheck(unused_address, id="c", interval=0.05), ""))
     with trio.fail_after(20):

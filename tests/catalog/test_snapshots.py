@@ -24,12 +24,12 @@ HEAD = {
 
 
 def pack(**changes):
-    """A file with another head than it should have."""
+    """Return a file with a modified header."""
     return MARK + json.dumps({**HEAD, **changes}).encode() + b"\n" + IMAGE
 
 
-def test_a_file_is_taken_apart():
-    """Its head is for people, its image for the servers."""
+def test_a_file_has_a_header_and_an_image():
+    """The header is for people, and the image for the servers."""
     assert Saved("c", 7, "1", IMAGE) == unpack(pack())
 
 
@@ -62,7 +62,7 @@ def test_an_invalid_snapshot_is_refused(data, says):
 
 @given(st.integers(0, len(pack()) - 1), st.integers(1, 255))
 def test_no_flipped_byte_changes_the_image(at, flip):
-    """Either it is refused, or it was in what people read."""
+    """The file is refused, unless the byte was in the informational header."""
     data = bytearray(pack())
     data[at] ^= flip
     try:

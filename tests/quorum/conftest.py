@@ -25,7 +25,7 @@ class Journal(CommandMachine):
         return len(self.commands)
 
     def snapshot(self) -> bytes:
-        """All commands, a line each."""
+        """Return all commands, one per line."""
         return b"\n".join(self.commands)
 
     def restore(self, snapshot: bytes) -> None:
@@ -58,7 +58,7 @@ def machine() -> Journal:
 
 @pytest.fixture
 async def cluster(nursery) -> JournalCluster:
-    """A cluster, nothing of which is started yet. Its tests ask for `autojump_clock`, too."""
+    """A cluster whose servers are not started yet. Use it with `autojump_clock`."""
     return JournalCluster(nursery, Journal, Members(voters=NAMES))
 
 

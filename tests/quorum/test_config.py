@@ -11,7 +11,7 @@ from quorum import Config, ConfigError
 
 
 def test_help_describes_every_setting():
-    """In the order of the settings: it is where most people look first."""
+    """The help lists them in the order of their definition."""
     described = re.findall(r"^        (\w+): ", Config.__doc__ or "", re.MULTILINE)
     assert [field.name for field in fields(Config)] == described
 

@@ -18,5 +18,5 @@ def test_the_opening_example_runs_as_written(capsys):
 
 
 def test_every_public_name_is_there():
-    """`__all__` is true."""
+    """Every name in `__all__` exists."""
     assert all(hasattr(quorum, name) for name in quorum.__all__)

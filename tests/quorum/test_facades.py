@@ -35,7 +35,7 @@ PATIENCE = 10.0
 
 
 class Counter(CommandMachine):
-    """Counts, and breaks when it is told to."""
+    """A counter that fails on request."""
 
     def __init__(self):
         self.total = 0
@@ -163,7 +163,7 @@ class Tally:
 
 @define
 class Office:
-    """One that has another for a part."""
+    """A replicated object that has another one as a part."""
 
     tally: Tally = field(factory=Tally)
 
@@ -250,7 +250,7 @@ PROGRAM = """
 
 
 def run_program(text, *, interrupt=False):
-    """Run this after `PROGRAM`, with ^C once it has said something; its output and status."""
+    """Run this after `PROGRAM`, optionally with SIGINT; return its output and status."""
     line = [sys.executable, "-W", "error", "-c", dedent(PROGRAM) + dedent(text)]
     with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as one:
         first = ""

@@ -83,7 +83,7 @@ def test_a_torn_write_is_no_damage(directory: Path, capsys: pytest.CaptureFixtur
 def test_damaged_openings_and_snapshots_are_described(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Whatever file is spoilt, it is named."""
+    """The output names whichever file is damaged."""
     for path in directory.iterdir():
         path.write_bytes(path.read_bytes()[:-1][:60])
 
@@ -106,7 +106,7 @@ def test_a_missing_snapshot_is_described(
 def test_a_server_that_tidies_up_meanwhile_is_no_damage(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A newer snapshot takes the place of the one that was there when the look began."""
+    """A running server replaces a snapshot while the directory is inspected."""
 
     class Busy(RealDisk):
         reads = 0

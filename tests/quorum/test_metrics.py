@@ -28,7 +28,7 @@ def samples(registry):
 
 
 async def test_servers_expose_what_they_know_and_have_done(autojump_clock, cluster):
-    """State, roles, the leader's view of its peers, and counters; several servers together."""
+    """The metrics cover state, roles, peers and counters, for several servers together."""
     await cluster.start()
     leader = await cluster.leader()
     await leader.propose_many([b"a", b"b", b"c"])
@@ -67,7 +67,7 @@ def test_servers_of_threads_and_asyncio_are_exposed_as_well():
 
 
 async def test_transfers_of_snapshots_are_counted(autojump_clock, cluster):
-    """Those that failed, those that were confirmed, and those that came."""
+    """Failed, confirmed and received transfers have separate counters."""
     cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()

@@ -62,7 +62,7 @@ def test_nothing_is_changed_without_yes(
 def test_the_new_configuration_is_the_last_entry(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """All that was there is there, the hard state allows no other vote, and a copy is kept."""
+    """The log is kept, the hard state allows no other vote, and there is a backup."""
     before = content(directory)
 
     assert main([str(directory), "--members", "n1=here:7,n9=there:8", "--yes"]) == 0
@@ -183,7 +183,7 @@ def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) 
     assert before == content(directory)
 
 
-def test_what_is_no_data_directory_is_refused(
+def test_a_directory_without_a_journal_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """An empty directory stays empty, a missing one missing."""

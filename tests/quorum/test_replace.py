@@ -27,7 +27,7 @@ def open_files(directory: Path) -> JournalFiles:
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """A server's, with several segments and a snapshot in force."""
+    """A server's directory, with several segments and a current snapshot."""
     place = tmp_path / "data"
     files = open_files(place)
     files.load()
@@ -58,8 +58,8 @@ def journals(directory: Path) -> list[Path]:
     return sorted(path for path in directory.iterdir() if path.name.startswith("journal"))
 
 
-def test_the_error_says_where_what_and_what_to_run(directory: Path) -> None:
-    """In its text, and for programs in its fields."""
+def test_the_error_names_the_place_the_damage_and_the_remedy(directory: Path) -> None:
+    """These facts are in its text, and in its attributes for programs."""
     damaged = journals(directory)[-2]
     flip(damaged)
     with pytest.raises(CorruptJournal) as caught:
@@ -93,7 +93,7 @@ def test_nothing_is_changed_without_yes(
 def test_the_directory_is_set_aside(
     directory: Path, what: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Whatever is damaged; an empty one takes its place, and nothing is thrown away."""
+    """For any damage, an empty directory takes its place and nothing is deleted."""
     match what:
         case "record":
             flip(journals(directory)[-2])

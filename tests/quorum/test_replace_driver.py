@@ -10,7 +10,7 @@ from quorum.replace import main
 
 
 async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tmp_path):
-    """From the error, by what it tells to run, to a cluster of three that survives another loss."""
+    """The test follows the error's advice, and the cluster then survives another loss."""
     cluster = real_cluster
 
     def storage(name):

@@ -42,7 +42,7 @@ def file(tmp_path):
 
 
 def test_a_file_and_code_say_the_same(file, tmp_path):
-    """Also where the settings are a table of the application's own file."""
+    """This holds even where the settings are a table of the application's own file."""
     assert SETTINGS == load_settings(file)
     nested = tmp_path / "nested.toml"
     tables = re.sub(r"^\[", "[quorum.", FILE, flags=re.MULTILINE)
@@ -50,8 +50,8 @@ def test_a_file_and_code_say_the_same(file, tmp_path):
     assert SETTINGS == load_settings(nested, table="quorum")
 
 
-def test_the_environment_goes_before_the_file(file, monkeypatch):
-    """So one file is right for all servers; and the environment is enough by itself."""
+def test_the_environment_overrides_the_file(file, monkeypatch):
+    """All servers can thus share one file. The environment also works without a file."""
     monkeypatch.setenv("SHOP_NAME", "n2")
     monkeypatch.setenv("SHOP_RAFT_HEARTBEAT", "0.2")
     monkeypatch.setenv("SHOP_RAFT_FORWARD", "true")
@@ -82,7 +82,7 @@ def test_parts_are_for_a_founder_or_for_one_that_is_added_later(tmp_path):
 
 
 async def test_a_founder_knows_where_the_others_are(tmp_path):
-    """By the configuration that the log begins with; one that is added later has none."""
+    """The addresses are in the initial configuration, which an added server lacks."""
     founder = evolve(SETTINGS, directory=tmp_path / "n1")
     later = evolve(SETTINGS, directory=tmp_path / "n4", name="n4", listen="h:1")
     for settings, members in (
@@ -134,7 +134,7 @@ def test_an_invalid_setting_gives_one_clear_error(file, before, after, text):
 
 
 def test_errors_name_their_sources(file, monkeypatch):
-    """A file that is not there, a table that is not there, a variable that is none of ours."""
+    """This covers a missing file, a missing table and an unknown variable."""
     with pytest.raises(ConfigError, match=r"nowhere.toml cannot be read: No such file"):
         load_settings(file.with_name("nowhere.toml"))
     with pytest.raises(ConfigError, match=r"shop.toml has no table \[quorum\]"):

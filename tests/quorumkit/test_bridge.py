@@ -38,7 +38,7 @@ class Stopped(Exception):
 
 
 def first(callers, _):
-    """Have nothing but the callers of what was opened."""
+    """Return only the callers of the opened context manager."""
     return callers
 
 
@@ -183,7 +183,7 @@ def test_a_thread_gives_up_in_time():
 
 
 def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):
-    """Also when its time has passed."""
+    """This holds even after its deadline has passed."""
     with threads() as callers:
         manager = Manager()
         with callers.enter(manager.open()) as task:
@@ -195,7 +195,7 @@ def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):
         assert ["entered", "left"] * 2 == manager.steps
 
 
-def test_a_thread_hears_at_the_end_of_a_block_that_it_failed():
+def test_a_thread_gets_the_failure_at_the_end_of_its_block():
     """A thread cannot be cancelled earlier."""
     manager = Manager(fails_after=0)
     with pytest.raises(OSError, match="full"), threads() as callers, callers.enter(manager.open()):
@@ -218,7 +218,7 @@ async def test_a_block_that_fails_cancels_its_task(callers):
     assert ["entered", "left"] == manager.steps
 
 
-def test_a_thread_hears_why_its_calls_end():
+def test_a_thread_learns_why_its_calls_end():
     """Pending and later calls get the cause, which also propagates out of nested blocks."""
     told = []
 
@@ -239,7 +239,7 @@ def test_a_thread_hears_why_its_calls_end():
     assert [f"{interrupted(writes=True)}{why}", f"{not_started()}{why}"] == told
 
 
-def test_a_task_hears_why_its_calls_end():
+def test_a_task_learns_why_its_calls_end():
     """Pending calls get the cause, which also propagates out of nested blocks."""
     calls, manager = [], Manager()
 
@@ -266,7 +266,7 @@ async def test_a_failure_during_exit_is_raised(callers):
     manager = Manager(fails_after=0)
     with pytest.raises(OSError, match="full"):
         async with callers.enter(manager.open()):
-            manager.wait_left()  # a busy loop hears of it later
+            manager.wait_left()  # a busy loop sees the failure later
     await asyncio.sleep(0)
 
 
@@ -339,7 +339,7 @@ async def test_a_task_that_gives_up_reading_misses_nothing(callers):
 
 
 def test_a_thread_reads_to_the_end():
-    """As it does any iterator."""
+    """The wrapper behaves like any other iterator."""
     with threads() as callers:
         assert [0, 1, 2] == list(ThreadIterator(callers, Numbers()))
 

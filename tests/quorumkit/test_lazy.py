@@ -12,7 +12,7 @@ import quorum
 
 
 def test_importing_the_package_loads_nothing_else():
-    """So a command that only prints its help does so at once."""
+    """A command can thus print its help quickly."""
     program = "import sys, catalog; print('trio' in sys.modules, catalog.Agent.__name__)"
     line = [sys.executable, "-c", program]
 
@@ -34,7 +34,7 @@ def test_importing_a_module_loads_no_more_than_it_needs():
 
 @pytest.mark.parametrize("package", [catalog, quorum])
 def test_every_public_name_can_be_imported(package):
-    """Those that type checkers see in `__init__.pyi`."""
+    """These are the names that type checkers see in `__init__.pyi`."""
     assert all(getattr(package, name) is not None for name in package.__all__)
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either

@@ -27,7 +27,7 @@ async def test_tasks_end_with_the_block():
 
 
 async def test_an_error_of_the_block_is_raised_as_it_is():
-    """Not in a group, so that `except` finds it."""
+    """It is not wrapped in a group, so a plain `except` catches it."""
     with pytest.raises(KeyError, match="mine"):
         async with background_tasks():
             raise KeyError("mine")

@@ -39,7 +39,7 @@ def test_presets_leave_helpers_time_for_their_nacks(config: Config) -> None:
         {"datagram_bytes_max": 70_000},
     ],
 )
-def test_nonsense_is_refused(settings: dict[str, Any]) -> None:
+def test_invalid_settings_are_refused(settings: dict[str, Any]) -> None:
     """The error names the setting."""
     with pytest.raises(ConfigError, match=next(iter(settings))):
         Config(**settings)

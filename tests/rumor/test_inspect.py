@@ -43,7 +43,7 @@ def test_a_file_is_described_with_what_is_wrong(
     assert path.read_bytes() == data
 
 
-def test_no_file_is_nothing_to_look_at(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Exit status 2, and the reason."""
+def test_a_missing_file_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    """The command prints the reason and exits with status 2."""
     assert main([str(tmp_path / "none")]) == 2
     assert "No such file" in capsys.readouterr().err

@@ -34,7 +34,7 @@ def test_every_key_decrypts_and_the_primary_one_encrypts() -> None:
 
 
 def test_a_key_that_was_removed_decrypts_nothing() -> None:
-    """The last step of a change of keys."""
+    """This is the last step of a key rotation."""
     ring = Keyring(OLD)
     sealed = ring.encrypt(NONCE, b"x", b"")
     ring.install(NEW)
@@ -47,7 +47,7 @@ def test_a_key_that_was_removed_decrypts_nothing() -> None:
 
 
 def test_invalid_input_changes_nothing() -> None:
-    """Wrong sizes, unknown keys, the primary key removed, too many keys."""
+    """This covers wrong sizes, unknown keys, removing the primary key, and too many keys."""
     ring = Keyring(OLD)
     for wrong in (b"", b"short", b"x" * 33):
         with pytest.raises(ConfigError, match="16, 24 or 32"):

@@ -9,7 +9,7 @@ from rumor.metrics import exported
 
 
 async def test_agents_expose_what_they_know_and_have_done() -> None:
-    """Members by health, gauges, and counters, labelled with the agent; nothing afterwards."""
+    """Members, gauges and counters have the agent's label, and disappear after the block."""
     registry = CollectorRegistry()
     async with open_agent("ada") as ada, open_agent("bob", seeds=[ada.address]):
         with exported(ada, registry):

@@ -33,7 +33,7 @@ def file(tmp_path: Path) -> Path:
 def test_a_file_and_the_environment_give_what_an_agent_takes(
     file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The environment goes before the file, also within a table."""
+    """The environment overrides the file, also within a table."""
     monkeypatch.setenv("RUMOR_NAME", "a2")
     monkeypatch.setenv("RUMOR_SEEDS", "10.0.0.3:7946,10.0.0.4:7946")
     monkeypatch.setenv("RUMOR_META_ZONE", "b")

@@ -67,7 +67,7 @@ def after(history: list[Record]) -> tuple[object, ...]:
 
 
 def test_the_file_says_what_was_written() -> None:
-    """The last word about each thing."""
+    """The latest record about each item counts."""
     snapshot = read(MAGIC + pack(HISTORY))
 
     assert told(snapshot) == ("c", "ada", {"cyd": CYD}, 3, 9, False)
@@ -90,7 +90,7 @@ def test_every_cut_leaves_what_came_before_it() -> None:
 
 
 def test_every_changed_bit_leaves_what_came_before_it() -> None:
-    """The checksum finds it; nothing behind it counts, nothing raises but for another beginning."""
+    """Reading stops at the bad checksum. Only a damaged file header raises an error."""
     data = MAGIC + pack(HISTORY)
     for place in range(len(MAGIC), len(data)):
         for bit in range(8):
@@ -115,8 +115,8 @@ def test_the_compact_form_says_the_same(history: list[Record]) -> None:
 
 @settings(max_examples=100)
 @given(st.binary(max_size=60), st.lists(st.integers() | st.text() | st.none(), max_size=4))
-def test_nonsense_is_damage_and_never_an_error(noise: bytes, fields: list[object]) -> None:
-    """Also if it has a checksum that fits."""
+def test_an_invalid_record_counts_as_damage(noise: bytes, fields: list[object]) -> None:
+    """This holds even if it has a checksum that fits."""
     for more in (noise, pack([tuple(fields)])):
         snapshot = read(MAGIC + pack(HISTORY[:2]) + more)
         assert told(snapshot)[:2] == ("c", "ada")
@@ -137,7 +137,7 @@ def test_nonsense_is_damage_and_never_an_error(noise: bytes, fields: list[object
     ],
 )
 def test_records_are_checked(record: Record) -> None:
-    """Names, addresses and numbers as strictly as what comes from the network."""
+    """Names, addresses and numbers are checked as strictly as network input."""
     assert read(MAGIC + pack([HISTORY[0], record])).records == 1
 
 
@@ -157,7 +157,7 @@ def open_file(path: Path) -> SnapshotFile:
 
 
 def test_a_file_is_made_appended_to_and_found_again(tmp_path: Path) -> None:
-    """By three lives of a member."""
+    """Three consecutive processes of a member use the file."""
     path = tmp_path / "ada"
     first = open_file(path)
     assert not first.existed
@@ -188,7 +188,7 @@ def test_a_long_file_is_rewritten(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("data", [b"R", b"something else", b"RUMS2\n"])
-def test_what_is_no_snapshot_is_left_alone(tmp_path: Path, data: bytes) -> None:
+def test_a_file_that_is_not_a_snapshot_is_unchanged(tmp_path: Path, data: bytes) -> None:
     """It may be the user's, named by mistake."""
     path = tmp_path / "ada"
     path.write_bytes(data)
@@ -202,7 +202,7 @@ def test_what_is_no_snapshot_is_left_alone(tmp_path: Path, data: bytes) -> None:
 
 @pytest.mark.parametrize(("cluster", "name"), [("c", "bob"), ("d", "ada")])
 def test_the_file_of_another_member_is_left_alone(tmp_path: Path, cluster: str, name: str) -> None:
-    """Two agents would speak with each other's numbers."""
+    """Two agents would otherwise use each other's incarnation numbers."""
     path = tmp_path / "ada"
     open_file(path).rewrite()
     with pytest.raises(ConfigError, match="belongs to 'ada' of cluster 'c'"):
@@ -265,7 +265,7 @@ def live(path: Path) -> list[int]:
 
 
 def test_a_crash_at_any_step_leaves_what_was_written_before_or_with_it(tmp_path: Path) -> None:
-    """Every write, sync and renaming in turn; partial writes too."""
+    """The crash hits each write, sync and rename in turn, including partial writes."""
     with pytest.MonkeyPatch.context() as patch:
         disk = Disk(patch, 0, Crash())
         live(tmp_path / "whole")

@@ -255,7 +255,7 @@ def old_leader_not_corrected(patch):
     patch.setattr(Raft, "_reject_stale", sabotaged)
 
 
-@broken(Named(TESTS + "test_a_question_before_the_vote_changes_nothing"))
+@broken(Named(TESTS + "test_a_pre_vote_changes_nothing"))
 def question_puts_election_off(patch):
     """A yes to PreVote counts as hearing from a leader."""
     handle = election.on_request_vote

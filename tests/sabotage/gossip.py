@@ -234,7 +234,7 @@ def suspicions_end_during_suspension(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(isolation, "on_late_step", nothing)
 
 
-@broken(named("test_isolation.py::test_suspects_have_their_time_again_after_an_isolation"))
+@broken(named("test_isolation.py::test_suspicion_timeouts_restart_after_an_isolation"))
 def suspicions_end_during_isolation(patch: pytest.MonkeyPatch) -> None:
     """A member reports failures at the end of its isolation, before others can refute."""
     patch.setattr(isolation, "on_message", nothing)
@@ -410,19 +410,19 @@ def missed_event_not_requested(patch: pytest.MonkeyPatch) -> None:
 # --- priorities -------------------------------------------------------------------------------
 
 
-@broken(named("test_broadcasts.py::test_no_rank_starves_however_much_comes_of_the_others"))
+@broken(named("test_broadcasts.py::test_no_priority_starves"))
 def urgent_always_first(patch: pytest.MonkeyPatch) -> None:
     """Urgent items always come first: under churn, user events are never sent."""
     patch.setattr(broadcasts, "_ORDERS", [tuple(Priority)] * len(broadcasts.TURNS))
 
 
-@broken(named("test_broadcasts.py::test_no_rank_starves_however_much_comes_of_the_others"))
+@broken(named("test_broadcasts.py::test_no_priority_starves"))
 def user_events_first(patch: pytest.MonkeyPatch) -> None:
     """User events always come first: with many of them, refutations are never sent."""
     patch.setattr(broadcasts, "_ORDERS", [tuple(reversed(Priority))] * len(broadcasts.TURNS))
 
 
-@broken(named("test_updates.py::test_news_are_ranked_by_what_they_change"))
+@broken(named("test_updates.py::test_the_priority_of_an_update_depends_on_its_effect"))
 def all_updates_alike(patch: pytest.MonkeyPatch) -> None:
     """A refutation waits behind all suspicions."""
     patch.setattr(updates, "_priority_of", lambda *_: Priority.SUSPICION)

@@ -211,7 +211,7 @@ def nothing_sent_when_compacted(patch):
 
 @broken(Seeds("Liveness", first=300))
 def lost_snapshot_awaited(patch):
-    """A server waits for ever for a snapshot that was lost on its way."""
+    """A server waits for ever for a snapshot that was lost in transit."""
     handle = snapshots.on_snapshot_sent
 
     def sabotaged(state, event):

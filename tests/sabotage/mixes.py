@@ -28,7 +28,7 @@ LEASES = Config(lease_drift=2.0, entries_max=8, snapshot_entries=40, tail_entrie
 """Reads under a lease, although the fastest clock may be three times as fast as the slowest."""
 
 DRIFTING = Faults(timed=("leader cut off",), interval=3.0, drift=0.5)
-"""Leaders that are cut off with clocks that differ by so much, 1.5 / 0.5, and not more."""
+"""Isolated leaders, with clock rates that differ by up to 1.5 / 0.5."""
 
 ELECTED = "Election|Leader Completeness|State Machine Safety"
 """The invariants that depend on the election rules."""

@@ -73,7 +73,7 @@ def learners_confirm(patch):
     patch.setattr(lease, "reached", sabotaged)
 
 
-@broken(Named(TESTS + "test_an_answer_to_a_question_of_an_earlier_life_answers_nothing"))
+@broken(Named(TESTS + "test_a_read_index_reply_from_before_a_restart_is_ignored"))
 def questions_numbered_anew(patch):
     """Request IDs restart at 1 after a restart, so an old reply matches a new request."""
 
@@ -84,9 +84,7 @@ def questions_numbered_anew(patch):
     patch.setattr(State, "new_context", sabotaged)
 
 
-@broken(
-    Named(TESTS + "test_a_linearizable_read_trusts_no_proof_before_it_even_if_no_time_has_passed")
-)
+@broken(Named(TESTS + "test_a_linearizable_read_never_uses_an_earlier_confirmation"))
 def proof_of_the_same_moment(patch):
     """An earlier confirmation serves a new read because the clock has not advanced."""
     handle = reads.on_read_requested
@@ -97,7 +95,7 @@ def proof_of_the_same_moment(patch):
     patch.setattr(reads, "on_read_requested", sabotaged)
 
 
-@broken(Named(TESTS + "test_the_age_of_a_read_counts_from_before_its_proof_was_asked_for"))
+@broken(Named(TESTS + "test_the_age_of_a_read_counts_from_its_request"))
 def age_counts_from_the_answer(patch):
     """The age of a read counts from the reply instead of from the request."""
     handle = reads.on_read_index_reply
@@ -132,9 +130,9 @@ def lease_counts_from_the_answer(patch):
     )
 
 
-@broken(Named("tests/quorum/core/test_lease.py::test_a_lease_is_given_away_before_leadership_is"))
+@broken(Named("tests/quorum/core/test_lease.py::test_a_transfer_ends_the_lease_first"))
 def lease_kept_in_a_transfer(patch):
-    """A server reads under its lease although it has told another server to campaign."""
+    """A server reads under its lease although it has asked another server to campaign."""
     end = lease.lease_end
 
     def sabotaged(state):
@@ -146,11 +144,7 @@ def lease_kept_in_a_transfer(patch):
     patch.setattr(lease, "lease_end", sabotaged)
 
 
-@broken(
-    Named(
-        "tests/quorum/core/test_lease.py::test_a_restarted_voter_keeps_the_promise_of_its_earlier_life"
-    )
-)
+@broken(Named("tests/quorum/core/test_lease.py::test_a_restarted_voter_keeps_its_lease_promise"))
 def restarted_voter_forgets_the_lease(patch):
     """A restarted server votes immediately, although a lease that it granted may still last."""
     start = Raft.__init__
@@ -174,7 +168,7 @@ def restarted_voter_forgets_the_lease(patch):
     )
 )
 def clocks_beyond_the_bound(_patch):
-    """Nothing in the code: clocks differ in speed by more than `lease_drift` allows."""
+    """The code is intact, but clock rates differ by more than `lease_drift` allows."""
 
 
 @broken(Named(TESTS + "test_a_leader_that_was_replaced_answers_no_read"))
@@ -190,7 +184,7 @@ def readers_left_waiting(patch):
 
 @broken(Seeds("Liveness|Deadline"))
 def lost_question_awaited(patch):
-    """A server waits for ever for the leader's answer to a question that got lost."""
+    """A server waits for ever for the leader's answer to a ReadIndex request that got lost."""
     patch.setattr(reads, "expire_asked", lambda _: None)
     patch.setattr(reads, "forget_asked", lambda _: None)
 

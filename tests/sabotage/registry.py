@@ -149,8 +149,7 @@ def age_hidden(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/client/test_subscriptions.py"
-        "::test_the_time_that_an_answer_was_on_its_way_makes_it_older",
+        "tests/catalog/client/test_subscriptions.py::test_transit_time_counts_towards_the_age",
         rows="tests.sabotage.registry",
     )
 )
@@ -192,7 +191,7 @@ def change_left_out(patch: pytest.MonkeyPatch) -> None:
 
 @broken(RegistryRuns("Order|Copy|Convergence"))
 def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
-    """A server takes its history for complete although a snapshot was put in its place."""
+    """A server treats its history as complete after it has restored a snapshot."""
     put_in_place = WatchedRegistry._put_in_place
 
     def sabotaged(registry: Any, *arguments: Any) -> None:

@@ -15,7 +15,7 @@ __all__ = ["RegistryRuns"]
 
 SECONDS = 60.0
 SEEDS_MAX = 20
-"""Far above what most rows need today: the generator's draws change with the simulator."""
+"""The limit on seeds per row. It is generous, because draws change with the simulator."""
 
 
 @frozen

@@ -141,7 +141,7 @@ def consistency_unchecked(patch):
 
 @broken(Seeds(LOGS + "|No exception|Persistence"))
 def unknown_past_trusted(patch):
-    """Takes entries for the continuation of its log when it has nothing to compare them with."""
+    """A follower appends entries although it cannot check the entry before them."""
     handle = replication.on_append_entries
 
     def sabotaged(state, sender, message):
@@ -161,7 +161,7 @@ def unknown_past_trusted(patch):
 
 @broken(Seeds("Commit|State Machine Safety", {"faults": CRASHES, "steps": 800}))
 def last_index_committed(patch):
-    """A server takes min(leaderCommit, last entry of its log) for the commit index."""
+    """A follower sets its commit index to min(leaderCommit, last index of its log)."""
     handle = replication.on_append_entries
 
     def sabotaged(state, sender, message):
@@ -250,7 +250,7 @@ def never_overloaded(patch):
     patch.setattr(State, "overloaded", property(lambda _: False))
 
 
-@broken(Named(TESTS + "test_the_window_bounds_what_is_on_its_way"))
+@broken(Named(TESTS + "test_the_window_limits_the_messages_in_flight"))
 def no_window(patch):
     """A server sends ahead without a bound to a follower that does not answer."""
     ready = Progress.ready
@@ -305,7 +305,7 @@ def tail_forgotten(patch):
 
 @broken(Seeds("Acknowledgement|Commit|Leader Completeness|State Machine", {"faults": CRASHES}))
 def disk_loses_writes(patch):
-    """A server takes the entries of one write in ten for written although they are not."""
+    """A server reports one write in ten as durable although its entries are lost."""
     carry_out, calls = SimulatedDisk._carry_out, [0]
 
     def sabotaged(disk, order):

@@ -28,12 +28,12 @@ from tests.simulation.raft.exhaustive import Budget, Search
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 SEEDS_MAX = 300
-"""Far above what rows need today (under 100): the generator's draws change with the simulator."""
+"""The limit on seeds per row. Rows need under 100, but draws change with the simulator."""
 
 STEPS = 400
 
 SECONDS_MAX = 120
-"""For a test of its own; raises `subprocess.TimeoutExpired` beyond it."""
+"""The timeout of a test that runs in a separate process."""
 
 
 @frozen

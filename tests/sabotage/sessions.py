@@ -39,7 +39,7 @@ def results_left_out_of_snapshots(patch):
 
 @broken(Seeds(REPEATED, {"steps": 800}))
 def ended_session_taken_for_new(patch):
-    """A server takes a command of a session that has ended for one of a new session."""
+    """A server treats a command of an ended session as the start of a new session."""
     receive = Sessions._receive
 
     def sabotaged(sessions, index, envelope):

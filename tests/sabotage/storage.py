@@ -15,7 +15,7 @@ CRASHES = "tests/quorum/storage/test_crashes.py::"
 
 @broken(Named("tests/quorum/storage/test_journal_storage.py::test_a_failure_is_final"))
 def failed_sync_retried(patch):
-    """Syncs once more after a sync that failed, and takes the success of that for an answer."""
+    """The journal retries a failed sync, and trusts the success of the retry."""
     sync = _FaultyFile.sync
 
     def sabotaged(file):
@@ -66,7 +66,7 @@ def damage_taken_for_a_torn_write(patch):
 
 @broken(Named(CRASHES + "test_a_power_cut_anywhere_loses_nothing_acknowledged"))
 def torn_write_refused(patch):
-    """The journal takes a write that a crash interrupted for damage, and refuses to start."""
+    """The journal treats a torn write as damage, and refuses to start."""
 
     def sabotaged(data, start, link):
         tail = judge_tail(data, start, link)

@@ -22,7 +22,7 @@ def test_a_broken_rule_is_noticed(row):
 
 @pytest.mark.parametrize("faults", [None, CHANGES, CRASHES, PAUSES], ids=str)
 def test_nothing_is_found_where_nothing_is_broken(faults):
-    """The same seeds and faults, on the core as it is."""
+    """The unmodified core passes with the same seeds and faults."""
     for seed in range(1, 10):
         report = run(seed, steps=400, faults=faults)
 
@@ -30,7 +30,7 @@ def test_nothing_is_found_where_nothing_is_broken(faults):
 
 
 def test_no_read_under_a_lease_is_stale_while_clocks_keep_to_the_bound():
-    """The worst clocks that `lease_drift` allows, and leaders that are cut off; reads by lease."""
+    """Leaders are isolated, and clocks drift as much as `lease_drift` allows."""
     leased = 0
     for seed in range(1, 61):
         report = run(seed, steps=800, faults=DRIFTING, config=LEASES)
@@ -49,7 +49,7 @@ def test_the_table_is_long_and_its_names_are_unique():
 
 
 def test_the_command_prints_a_list_of_what_was_caught(capsys):
-    """With --json exactly these fields, for programs."""
+    """With --json each row has exactly these fields."""
     assert 0 == main(["second_vote", "joint_skipped", "--json"])
 
     first, second = json.loads(capsys.readouterr().out)

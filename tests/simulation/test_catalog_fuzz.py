@@ -6,7 +6,7 @@ from tests.simulation.registry.fuzz import fuzz
 
 
 async def test_no_valid_request_stops_a_server(tmp_path):
-    """All kinds of requests with values at their limits; then all servers are restarted."""
+    """All kinds of requests are sent with extreme values, and then all servers restart."""
     report = await fuzz(tmp_path, requests=600, seed=1)
 
     assert [] == report.faults

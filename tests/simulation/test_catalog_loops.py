@@ -96,7 +96,7 @@ class Servers:
     children: dict[str, Child] = field(factory=dict)
 
     def address(self, name: str) -> str:
-        """Where a server listens."""
+        """Return a server's address."""
         return f"127.0.0.1:{self.ports[NAMES.index(name)]}"
 
     def start(self, name: str) -> None:
@@ -128,7 +128,7 @@ class Servers:
 
 @pytest.fixture
 def servers(tmp_path: Path):
-    """Not started; they end with the test."""
+    """Three servers that are not started yet, and are stopped at the end of the test."""
     ports = tuple(free_ports(len(NAMES)))
     supervisor = Supervisor.open(tmp_path / "servers")
     yield Servers(supervisor, ports)
@@ -146,9 +146,7 @@ async def first_answer(address: str) -> None:
             await trio.sleep(0.1)
 
 
-async def test_what_clients_see_while_servers_are_killed_and_paused_is_linearizable(
-    servers, run_seed
-):
+async def test_the_history_is_linearizable_while_servers_are_killed_and_paused(servers, run_seed):
     """Some order explains every answer; in the end all servers answer the same."""
     random = Random(run_seed)
     load = Load(random)

@@ -41,7 +41,7 @@ def test_a_crash_at_any_moment_violates_no_invariant(server):
 
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_recovery_that_is_interrupted_is_repeated(server):
-    """A server that is back at once, and dies again among its first three effects."""
+    """A server restarts at once, and crashes again within its first three effects."""
     points = [point for point in crash_points() if point.server == server and not point.written]
     twice = 0
     for point in points:
@@ -55,7 +55,7 @@ def test_a_recovery_that_is_interrupted_is_repeated(server):
 
 
 def test_a_crash_point_is_the_same_history_every_time():
-    """No chance, no clock: what failed once fails again."""
+    """The rig has no randomness and no real clock, so a failure can be repeated."""
     one, two = (play(Crash("b", 77)) for _ in range(2))
 
     assert one.now == two.now

@@ -55,7 +55,7 @@ class History:
         return Recorded(self.make())
 
     def newest(self, name: str) -> Any:
-        """What this command returned last."""
+        """Return the latest result of this command."""
         return next((each.result for each in reversed(self.done.values()) if each.name == name), 0)
 
 

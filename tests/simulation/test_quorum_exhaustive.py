@@ -32,7 +32,7 @@ def searched(nodes, depth, **budget):
     ids=["heartbeat", "repeat", "read", "change", "protected"],
 )
 def test_two_servers_keep_all_invariants_in_every_order_to_the_end(budget, depth):
-    """The whole space of a small budget: no history is left, and the longest is long."""
+    """The search exhausts a small budget, and its longest history is not trivial."""
     search = searched(2, 100, **budget)
 
     assert (None, True, depth) == (search.violation, search.complete, search.depth)
@@ -40,7 +40,7 @@ def test_two_servers_keep_all_invariants_in_every_order_to_the_end(budget, depth
 
 
 def test_two_servers_keep_all_invariants_up_to_depth_13_with_everything_allowed():
-    """Two timeouts each, a request, a heartbeat, a crash and a repeated message."""
+    """The budget is two timeouts each, a request, a heartbeat, a crash and a duplicate."""
     search = Search(2, Budget())
     search.run(13)
 
@@ -49,7 +49,7 @@ def test_two_servers_keep_all_invariants_up_to_depth_13_with_everything_allowed(
 
 
 def test_three_servers_keep_all_invariants_up_to_depth_11():
-    """A timeout each and a crash."""
+    """The budget is one timeout per server and one crash."""
     search = searched(3, 11, crashes=1)
 
     assert (None, 11) == (search.violation, search.depth)
@@ -84,7 +84,7 @@ def test_a_fork_shares_nothing_that_changes():
 
 
 def test_the_command_reports_a_search(capsys):
-    """States, transitions, depth and violations, as one JSON object."""
+    """It prints states, transitions, depth and violations as one JSON object."""
     status = main(["--exhaustive", "--nodes", "2", "--depth", "8", "--json"])
 
     report = json.loads(capsys.readouterr().out)

@@ -68,7 +68,7 @@ def test_different_lists_are_judged_apart():
 @settings(max_examples=100, deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_the_search_agrees_with_trying_every_order(chance: random.Random):
-    """Against the definition, on small histories of every kind."""
+    """The checker is compared with the definition on small random histories."""
     history = []
     for value in range(1, chance.randint(2, 5)):
         begin = chance.randint(0, 6)

@@ -52,19 +52,19 @@ def judge(every, seed=1):
 
 @pytest.mark.parametrize(("size", "count"), [(2, 2), (3, 4), (4, 11), (5, 34)])
 def test_every_graph_is_there_once(size, count):
-    """As many as there are graphs of so many unlabelled vertices."""
+    """The count equals the number of graphs on that many unlabelled vertices."""
     assert count == len(two_way(size)) == len(set(two_way(size)))
 
 
 def test_every_directed_graph_of_three_is_there_once():
-    """Sixteen, the symmetric ones among them."""
+    """There are sixteen, including the symmetric ones."""
     assert 16 == len(any_way(3))
     assert {topology.arcs for topology in two_way(3)} <= {t.arcs for t in any_way(3)} | {
         frozenset({(0, 1), (1, 0)})
     }
 
 
-def test_situations_are_told_apart_up_to_symmetry():
+def test_situations_are_distinguished_up_to_symmetry():
     """In a whole cluster all leaders are alike; in a chain its middle differs from its ends."""
     whole, chain = links(3, "ab ac bc"), links(3, "ab ac")
 
@@ -84,8 +84,8 @@ def test_electability_depends_on_links_and_logs():
     assert () == Situation(links(5, "ab cd"), 0, EVERYBODY).electable
 
 
-def test_what_cannot_be_live_is_as_documented():
-    """Four topologies of five servers; no topology of three, one-way links included."""
+def test_topologies_without_progress_are_as_documented():
+    """There are four with five servers, and none with three, even with one-way links."""
     assert BARRED == barred(two_way(5))
     assert {} == barred([*two_way(3), *any_way(3)])
     assert {"star with a deaf point", "leader speaks to one voter"} == set(
@@ -94,7 +94,7 @@ def test_what_cannot_be_live_is_as_documented():
 
 
 def test_the_guarantees_name_every_exception():
-    """With its links, up to the order of the letters."""
+    """The page lists the links of each, up to the order of the letters."""
     text = (Path(__file__).parents[2] / "docs" / "guarantees.md").read_text()
 
     for name in BARRED:
@@ -104,7 +104,7 @@ def test_the_guarantees_name_every_exception():
 
 
 def test_three_servers_do_what_can_be_done_in_every_topology():
-    """Live or not as predicted, no election once settled, back in time, and safe throughout."""
+    """Progress is as predicted, the leader is stable, and the cluster recovers in time."""
     assert [] == judge(each for topology in two_way(3) for each in situations(topology))
     assert [] == judge(each for topology in any_way(3) for each in situations(topology))
 
@@ -196,7 +196,7 @@ def test_equal_arguments_give_equal_outcomes():
 
 
 def test_the_command_prints_the_table(capsys):
-    """A row for each topology, with the equal-log outcomes of plain Raft beside ours."""
+    """Each topology has a row, which compares plain Raft with ours for equal logs."""
     assert main(["--links", "3", "--hold", "15", "--json"]) == 0
 
     report = json.loads(capsys.readouterr().out)

@@ -33,7 +33,7 @@ class DiskThief(Nemesis):
     replaced: int = 0
 
     def begin(self) -> None:
-        """Strike as any nemesis, and steal."""
+        """Schedule the usual faults, and the loss of disks."""
         super().begin()
         self.world.after(self.world.config.election_timeout * 5, self._watch)
 
@@ -108,7 +108,7 @@ def trial(seed: int, *, steps: int) -> tuple[Trial, DiskThief]:
 
 
 def test_a_new_server_in_place_of_one_that_lost_its_disk_loses_nothing():
-    """Several disks in a row, in a cluster that crashes and falls apart meanwhile."""
+    """Several disks are lost in turn, during crashes and partitions."""
     replaced = 0
     for seed in range(1, 9):
         one, thief = trial(seed, steps=4000)

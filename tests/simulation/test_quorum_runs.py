@@ -43,7 +43,7 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
 
 @pytest.mark.parametrize("nodes", [1, 2, 4, 5])
 def test_clusters_of_other_sizes_keep_the_invariants(nodes):
-    """Even sizes and a lone server, too."""
+    """This includes even sizes and a single server."""
     for seed in range(1, 9):
         report = run(seed, steps=300, nodes=nodes)
 
@@ -180,7 +180,7 @@ def test_the_command_prints_one_json_object(capsys):
 
 
 def test_a_violation_says_how_to_see_it_again(capsys, monkeypatch):
-    """Exit status 1, and the command that replays the seed with its timeline."""
+    """The command exits with status 1, and prints how to replay the seed."""
     monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
 
     assert main(["--seeds", "1", "--first", "3", "--steps", "300"]) == 1
@@ -189,8 +189,8 @@ def test_a_violation_says_how_to_see_it_again(capsys, monkeypatch):
     assert "replay: python -m tests.simulation raft --first 3 --seeds 1 --steps 300" in out
 
 
-def test_nonsense_options_are_refused(capsys):
-    """Before anything runs."""
+def test_invalid_options_are_refused(capsys):
+    """The error comes before anything runs."""
     with pytest.raises(SystemExit):
         main(["--seeds", "0"])
     assert "must be at least 1" in capsys.readouterr().err
@@ -203,7 +203,7 @@ def test_a_repaired_majority_is_one_in_every_configuration_that_may_come(seed):
 
 
 def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
-    """And the check notices a journal that deletes nothing."""
+    """The check also detects a journal that deletes nothing."""
     assert soak(1, 30)["entries applied"] > 500
 
     monkeypatch.setattr(JournalFiles, "delete_unneeded", lambda _: None)

@@ -72,7 +72,7 @@ def test_a_sound_machine_passes_and_much_was_tried():
 
 
 def test_a_machine_that_forgets_a_command_at_restore_is_found():
-    """As soon as a replica that was restored is compared with one that was not."""
+    """It is found when a restored replica is compared with one that was not restored."""
 
     class Forgetful(Counter):
         def restore(self, snapshot):
@@ -81,7 +81,7 @@ def test_a_machine_that_forgets_a_command_at_restore_is_found():
     assert "State Machine Safety" in found_in(Forgetful, faults=CRASHES)
 
 
-def test_a_machine_with_chance_of_its_own_is_found():
+def test_a_machine_with_its_own_randomness_is_found():
     """The error says that it is not deterministic."""
 
     class Dice(Counter):
@@ -341,7 +341,7 @@ def storing(write, **reading):
 
 
 def test_a_store_that_is_used_well_is_linearizable():
-    """Whatever happens to servers and messages."""
+    """This holds under any faults of servers and messages."""
     simulate(Store, workload=storing(once), seeds=range(5))
 
 

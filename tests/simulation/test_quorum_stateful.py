@@ -55,7 +55,7 @@ class Counting(ClusterRules):
 
 
 def test_a_sound_machine_is_like_its_model():
-    """Whatever is done to two of three servers, one after the other."""
+    """The results match the model under crashes and partitions."""
     run_state_machine_as_test(Counting, settings=EXAMPLES)
 
 

@@ -41,7 +41,7 @@ def data_of(whole: str) -> dict[str, Any]:
 
 
 def test_text_has_a_line_for_all_that_happened_in_order():
-    """Events and orders of a step stand under each other; of messages, those that were lost."""
+    """Each step lists its events and effects. Only lost messages get their own lines."""
     expected = """\
     0.0000  n1  starts
     0.0000  n2  starts
@@ -92,7 +92,7 @@ def test_an_empty_trace_makes_a_page():
 
 @pytest.mark.parametrize("seed", [4, 7])
 def test_equal_runs_give_equal_pages(seed):
-    """Byte for byte, and a trace changes nothing in the run."""
+    """They are identical byte for byte, and tracing does not change the run."""
     first, second = (run(seed, steps=200, trace=True) for _ in range(2))
 
     assert page(first.timeline, title="") == page(second.timeline, title="")
@@ -111,7 +111,7 @@ def test_messages_of_a_run_end_as_the_network_decides():
 
 
 def test_the_command_writes_both_forms(tmp_path, capsys, monkeypatch):
-    """Into the directory that is named, and stdout remains one JSON object."""
+    """The files go into the named directory, and stdout remains one JSON object."""
     monkeypatch.setattr("quorum.core.election.won", lambda *_: True)
     options = ["--first", "3", "--seeds", "1", "--steps", "300", "--json", "--trace", str(tmp_path)]
     assert main(options) == 1
@@ -128,7 +128,7 @@ def test_only_seeds_with_a_violation_are_written_in_a_sweep(tmp_path, capsys):
 
 
 def test_a_directory_that_is_not_there_is_an_error_before_anything_runs(tmp_path, capsys):
-    """Not after an hour of seeds."""
+    """The error must not come after an hour of simulation."""
     with pytest.raises(SystemExit):
         main(["--seeds", "1", "--trace", str(tmp_path / "none")])
     assert "there is no directory" in capsys.readouterr().err

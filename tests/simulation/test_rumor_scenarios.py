@@ -27,8 +27,8 @@ from tests.simulation.gossip.scenarios.lifeguard import (
 )
 
 
-def test_newcomers_are_known_within_seconds() -> None:
-    """Among four members and among twenty, whatever the network loses; within one as a rule."""
+def test_new_members_are_known_within_seconds() -> None:
+    """This holds for four and for twenty members, at each rate of loss."""
     result = SCENARIOS["join"](nodes=20, seeds=2)
 
     assert result.ok, result.as_text()
@@ -46,7 +46,7 @@ def test_events_reach_all_sooner_than_serfs_model_says() -> None:
 
 
 def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Groups of three sizes, by a clock of which each look takes a second."""
+    """Three group sizes are measured with a fake clock."""
     monkeypatch.setattr(sys.modules["tests.simulation.gossip.scenarios.scale"], "SIZES", (10, 20))
     result = SCENARIOS["scale"](nodes=40, clock=count().__next__)
 
@@ -59,7 +59,7 @@ def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_coordinates_are_measured_on_all_nets() -> None:
-    """Five nets, each with the bounds of Serf's, and the drift."""
+    """The result has five topologies with Serf's bounds, and the drift."""
     result = SCENARIOS["coordinates"](seeds=1)
 
     assert ["line", "grid", "halves", "circle", "noise"] == [row["net"] for row in result.rows]
@@ -77,7 +77,7 @@ def test_partitions_heal_in_time() -> None:
 
 
 def test_load_does_not_grow_with_the_group() -> None:
-    """Two datagrams a member and period, among 16 and among 100."""
+    """Each member sends two datagrams per period, with 16 members and with 100."""
     result = SCENARIOS["swim"](nodes=100, seeds=1)
 
     assert result.ok, result.as_text()
@@ -85,7 +85,7 @@ def test_load_does_not_grow_with_the_group() -> None:
 
 
 def test_slow_members_accuse_the_healthy_under_plain_swim_only() -> None:
-    """The two ends of Lifeguard's comparison, with a few members and one draw."""
+    """A small run compares plain SWIM with full Lifeguard."""
     run = Run("SWIM", blocked=6, duration=16.384, interval=0.016, seed=0, nodes=16)
 
     assert Tally(*measure(run)).fp > 20
@@ -168,7 +168,7 @@ def test_a_result_is_a_table_and_an_object(capsys: pytest.CaptureFixture[str]) -
     assert "FAIL b: 2" in failed.as_text()
 
 
-def test_what_a_scenario_cannot_take_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsupported_arguments_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
     """An argument is never silently ignored."""
 
     def fixed(*, seeds: int = 1, first: int = 0) -> Result:
@@ -185,7 +185,7 @@ def test_what_a_scenario_cannot_take_is_refused(capsys: pytest.CaptureFixture[st
 def test_poor_links_between_data_centres_cause_no_false_failures(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Slow, of one direction, or none between two of three: for longer than a suspicion lasts."""
+    """A link is slow, one-way or cut for longer than a suspicion lasts."""
     monkeypatch.setattr(sys.modules["tests.simulation.gossip.scenarios.wan"], "HOURS", 0.1)
     result = SCENARIOS["wan"](seeds=1)
 

@@ -95,7 +95,7 @@ def test_loss_alone_causes_no_false_failures() -> None:
 @pytest.mark.parametrize("size", [2, 3, 10, 40])
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 def test_a_crash_is_known_to_all_in_time(size: int, loss: float) -> None:
-    """Within two rounds of probes, one suspicion, and the time that news take."""
+    """The bound is two rounds of probes, one suspicion and the dissemination time."""
     cluster = Cluster(size)
     cluster.world.network.loss = loss
     cluster.world.crash("a1")

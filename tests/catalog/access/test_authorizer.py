@@ -1,4 +1,4 @@
-"""Requests to a server with access control: refused, cut, or carried out."""
+"""Tests of requests that access control denies, filters or permits."""
 
 from __future__ import annotations
 
@@ -106,10 +106,8 @@ async def test_a_token_that_has_expired_is_unknown_at_once(agent, monkeypatch):
         await agent.ask(Keys(acl_token="short"))
 
 
-async def test_lists_have_what_the_caller_may_read_and_say_that_something_is_missing(
-    agent, make_token
-):
-    """Keys, values, services, nodes, members and the agent's own services."""
+async def test_lists_are_filtered_and_report_it(agent, make_token):
+    """This covers keys, values, services, nodes, members and the agent's own services."""
     for key in ("a/1", "b/1"):
         await agent.ask(Write(PutKey(key, b"x"), acl_token=ROOT))
     await agent.ask(Register(Service("web"), acl_token=ROOT))
@@ -128,7 +126,7 @@ async def test_lists_have_what_the_caller_may_read_and_say_that_something_is_mis
     assert (everything.value, everything.filtered) == (("a/1", "b/1"), False)
 
 
-async def test_of_a_batch_the_permitted_commands_are_carried_out(agent, make_token):
+async def test_a_batch_runs_only_its_permitted_commands(agent, make_token):
     """One service without permission does not keep an agent from registering the others."""
     secret = await make_token(agent, WRITE_A)
     batch = Batch([PutKey("b", b""), PutKey("a/1", b""), PutKey("c", b""), PutKey("a/2", b"")])
@@ -220,7 +218,7 @@ async def test_a_session_belongs_to_its_node(agent, make_token):
 
 
 async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
-    """So callers need no permission for the services that it finds."""
+    """Callers therefore need no permission for the services that it finds."""
     await agent.ask(Register(Service("web"), acl_token=ROOT))
     reader = await make_token(agent, INSTANCES)
     query = PreparedQuery(str(uuid4()), QueryService("web"), "q", token=reader)
@@ -244,8 +242,8 @@ async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
     assert () == (await agent.ask(Queries())).value
 
 
-async def test_a_request_that_waits_fails_as_soon_as_its_token_ends(agent, make_token):
-    """It would otherwise deliver news for minutes."""
+async def test_a_blocking_query_fails_as_soon_as_its_token_is_deleted(agent, make_token):
+    """It would otherwise deliver changes for minutes."""
     secret = await make_token(agent, READ_A)
     accessor = (await agent.ask(ResolveToken(acl_token=secret))).token.accessor
     index = (await agent.ask(Keys("a/", acl_token=secret))).index
@@ -290,7 +288,7 @@ async def test_the_first_token_cannot_be_created_twice(agent):
 
 
 async def test_an_explanation_names_rule_and_policy(agent, make_token):
-    """For the caller's own token; for that of another one it takes a permission."""
+    """A caller may explain its own token; any other token needs a permission."""
     secret = await make_token(agent, READ_A)
     questions = (Question("key", Access.READ, "a/b"), Question("key", Access.READ, "b"))
     allowed, denied = await agent.ask(Authorize(questions, acl_token=secret))
@@ -302,7 +300,7 @@ async def test_an_explanation_names_rule_and_policy(agent, make_token):
         await agent.ask(Authorize(questions, accessor))
 
 
-async def test_tokens_cannot_be_written_like_other_things(agent, make_token):
+async def test_key_permissions_do_not_allow_writing_tokens(agent, make_token):
     """The permission to write keys says nothing about tokens."""
     async with connect(agent.address) as client:
         command: Any = SetToken(Token(str(uuid4()), "x"))

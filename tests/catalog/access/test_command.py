@@ -30,7 +30,7 @@ def run(agent, capsys, monkeypatch):
 
 
 async def test_a_token_is_created_explained_and_deleted(run, tmp_path):
-    """With a policy from a file; its secret works from a file, too."""
+    """The policy comes from a file, and the secret can be read from a file too."""
     rules, secret = tmp_path / "ops.hcl", tmp_path / "secret"
     rules.write_text('key_prefix "app/" { policy = "write" }\n')
     assert (0, "", "") == await run("acl", "set-policy", "ops", rules)
@@ -61,7 +61,7 @@ async def test_a_token_is_created_explained_and_deleted(run, tmp_path):
 
 
 async def test_lists_show_names_and_no_secrets(run, tmp_path):
-    """Tokens with what they grant, roles, policies and their rules."""
+    """The command lists tokens with their grants, roles, and policies with their rules."""
     rules = tmp_path / "ops.json"
     rules.write_text('{"operator": "read"}')
     await run("acl", "set-policy", "ops", rules, "--description", "for operators")
@@ -81,7 +81,7 @@ async def test_lists_show_names_and_no_secrets(run, tmp_path):
 
 
 async def test_an_agent_gets_a_token_of_its_own(run, agent):
-    """For those who present none; the empty text takes it away."""
+    """The token serves callers that present none, and an empty text removes it."""
     assert 0 == (await run("acl", "agent-token", "default", "root"))[0]
     await agent.put("a", b"")
     assert 0 == (await run("acl", "agent-token", "default", ""))[0]

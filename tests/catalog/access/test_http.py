@@ -58,7 +58,7 @@ async def put(client, path, **body):
     ],
 )
 async def test_tokens_and_snapshots_are_closed_to_anonymous_callers(web, method, path, secret):
-    """With status 403, by which clients know the reason."""
+    """The status is 403, from which clients learn the reason."""
     headers = {"X-Consul-Token": secret} if secret else {}
     answer = await web.request(method, path, json={}, headers=headers)
 
@@ -77,7 +77,7 @@ async def test_the_refusal_has_consuls_words(web):
 
 
 async def test_a_token_is_taken_from_the_parameter_or_either_header(web):
-    """The parameter is the first, as in Consul."""
+    """The parameter takes precedence, as in Consul."""
     path = "acl/token/self"
     bearer, header = {"Authorization": "Bearer root"}, {"X-Consul-Token": "root"}
 
@@ -99,7 +99,7 @@ async def test_at_first_there_are_two_tokens_with_their_secrets(root):
 
 
 async def test_a_token_comes_back_as_it_was_written(root):
-    """Also the case of its IDs, and links by name."""
+    """The case of its IDs is kept, and links may be given by name."""
     created = await put(
         root,
         "acl/token",
@@ -131,7 +131,7 @@ async def test_a_token_comes_back_as_it_was_written(root):
 
 
 async def test_tokens_are_updated_cloned_and_deleted(root):
-    """A deleted token is forbidden, and not missing."""
+    """A deleted token gives status 403, not 404."""
     await put(root, "acl/token", AccessorID=ACCESSOR, Description="original")
     updated = await put(root, f"acl/token/{ACCESSOR}", Description="updated")
     cloned = await put(root, f"acl/token/{ACCESSOR}/clone", Description="cloned")
@@ -151,7 +151,7 @@ async def test_a_token_cannot_delete_itself(root):
 
 
 async def test_policies_keep_their_text(root):
-    """Byte for byte; and a deleted one is missing."""
+    """The text is returned byte for byte, and a deleted policy is not found."""
     rules = 'key_prefix "a/" { policy = "read" } operator = "read"'
     created = await put(root, "acl/policy", name="ops", Rules=rules, Datacenters=["dc1"])
     path = f"acl/policy/{created['ID']}"
@@ -170,7 +170,7 @@ async def test_policies_keep_their_text(root):
 
 
 async def test_a_misspelt_rule_is_refused_with_its_line(root):
-    """Consul accepts it without a word."""
+    """Consul accepts such a rule silently."""
     answer = await root.put("acl/policy", json={"Name": "x", "Rules": 'operator = "read"\nkeys {}'})
 
     assert answer.status_code == 400
@@ -178,7 +178,7 @@ async def test_a_misspelt_rule_is_refused_with_its_line(root):
 
 
 async def test_roles_are_written_read_and_deleted(root):
-    """With policies and identities."""
+    """A role has policies and identities."""
     created = await put(
         root,
         "acl/role",
@@ -207,7 +207,7 @@ async def test_tokens_are_listed_by_one_property(root):
 
 
 async def test_the_rights_of_a_token_can_be_asked_for(web):
-    """With the token alone."""
+    """The request needs no further permission."""
     questions = [{"Resource": "key", "Segment": "a", "Access": "write"}]
     answer = await web.post("internal/acl/authorize?token=root", json=questions)
 
@@ -215,7 +215,7 @@ async def test_the_rights_of_a_token_can_be_asked_for(web):
 
 
 async def test_a_template_shows_what_it_grants(root):
-    """These are the identities in another spelling."""
+    """Templates are another notation for identities."""
     found = (await root.get("acl/templated-policies")).json()
     assert found["builtin/service"]["TemplateName"] == "builtin/service"
     one = (await root.get("acl/templated-policy/name/builtin/service")).json()
@@ -239,7 +239,7 @@ async def test_a_response_says_that_it_is_not_complete(root, web):
 
 
 async def test_a_transaction_names_the_forbidden_operation(root, web):
-    """With status 409, as for all that cannot be done."""
+    """The status is 409, as for any failed transaction."""
     operation = {"KV": {"Verb": "set", "Key": "a", "Value": ""}}
     answer = await web.put("txn", json=[operation])
 
@@ -322,6 +322,6 @@ async def test_a_service_and_its_check_need_no_permission_for_the_node(root, age
 
 
 async def test_a_reader_of_tokens_is_denied_an_update(web, agent, make_token):
-    """Not with an error about the hidden secret (seed 7 of the model test)."""
+    """It used to get an error about the hidden secret instead (seed 7 of the model test)."""
     secret = await make_token(agent, {"acl": "read"})
     assert 403 == (await web.put(f"acl/token/{ANONYMOUS}?token={secret}")).status_code

@@ -34,7 +34,7 @@ from tests.catalog.access import cases
 
 TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))
 LEVELS = ("deny", "write", "read")
-"""In the order in which they win among rules for the same name."""
+"""The access levels, ordered by their precedence among rules for the same name."""
 
 
 @define
@@ -195,7 +195,7 @@ def leaks(model: Model, request: str, response: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("default", ["deny", "allow"])
 async def test_all_requests_agree_with_the_model(agents, nursery, default):
-    """For the anonymous token, an unknown one, and random ones."""
+    """The test uses the anonymous token, an unknown token and random tokens."""
     acl = AccessConfig(enabled=True, default_policy=default, agent="root", gossip_services=["*"])
     agent = await agents.start(
         "n1", server=True, bootstrap_expect=1, acl=acl, bind_wan="127.0.0.1:0"

@@ -69,7 +69,7 @@ async def test_a_client_agent_sees_new_tokens_and_permissions_at_once(agent, age
 
 
 async def test_the_agents_token_survives_a_restart(agent, agents, acl, tmp_path, eventually):
-    """Without one a service cannot be removed, and the caller is told."""
+    """Without a token the agent cannot remove a service, and the caller gets an error."""
     settings = {"join": [agent.address], "acl": acl, "data_dir": tmp_path / "c1"}
     client = await agents.start("c1", **settings)
     await eventually(lambda: has_node(agent, "c1"))
@@ -94,7 +94,7 @@ async def has_node(agent, name: str) -> bool:
 
 
 async def test_a_bootstrap_is_reset_by_a_file_of_the_leader(agents, tmp_path):
-    """Once, and only with the right index."""
+    """The reset works once, and only with the right index."""
     server = await agents.start_server("s1", bootstrap_expect=1, acl=AccessConfig(enabled=True))
     file = tmp_path / "s1" / "acl-bootstrap-reset"
     await server.ask(r.Bootstrap())
@@ -118,7 +118,7 @@ async def test_the_health_of_servers_can_be_read_without_a_leader(agents, acl, e
 
 
 async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_token, eventually):
-    """Except local ones. A query fails over with its own token."""
+    """Local tokens are excluded. A query fails over with its own token."""
     acl = evolve(acl, primary_datacenter="dc1")
     wan = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local(), "acl": acl}
     here = await agents.start_server("s1", bootstrap_expect=1, **wan)
@@ -146,7 +146,7 @@ async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_to
 
 
 async def test_the_audit_log_says_who_asked_for_what(agents, acl, make_token, eventually, tmp_path):
-    """With the whole way of a forwarded request, and without secrets or values."""
+    """A line has the whole path of a forwarded request, but no secrets or values."""
     logs = [evolve(acl, audit_log=tmp_path / name) for name in ("s1.log", "c1.log")]
     server = await agents.start_server("s1", bootstrap_expect=1, acl=logs[0])
     await eventually(lambda: has_node(server, "s1"))

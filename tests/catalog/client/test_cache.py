@@ -55,7 +55,7 @@ def test_a_view_is_what_a_lookup_gives(cache: Cache) -> None:
 
 
 def test_changes_are_applied_in_order(cache: Cache) -> None:
-    """Added, updated, removed: the copy follows, sorted as a lookup is."""
+    """The copy follows additions, updates and removals, and is sorted like a lookup."""
     first, last = instance("0", 5), instance("a", 6, Status.CRITICAL)
     changes = (
         Change(5, ChangeKind.ADDED, first),
@@ -78,7 +78,7 @@ def test_a_gap_is_refused_and_nothing_changes(cache: Cache) -> None:
     assert cache.age(now=11.0) == 1.0
 
 
-def test_what_is_known_already_is_skipped(cache: Cache) -> None:
+def test_known_changes_are_skipped(cache: Cache) -> None:
     """The same update twice, or one that begins earlier, does no harm."""
     newer = instance("b", 5)
     delta = Delta(
@@ -93,7 +93,7 @@ def test_what_is_known_already_is_skipped(cache: Cache) -> None:
 
 
 def test_an_empty_delta_is_a_sign_of_life(cache: Cache) -> None:
-    """Nothing new moves the time of last contact, and the index if it says so."""
+    """An empty delta updates the time of last contact, and may advance the index."""
     assert not cache.apply(Delta(4, 9, "web", ()), now=20.0)
     assert cache.index == 9
     assert cache.age(now=20.0) == 0.0
@@ -121,7 +121,7 @@ def test_another_service_is_refused(cache: Cache) -> None:
 
 
 def test_a_reset_copy_starts_again(cache: Cache) -> None:
-    """After a reset any view is taken, of a rebuilt cluster too."""
+    """After a reset the copy accepts any view, even from a rebuilt cluster."""
     cache.reset()
     assert inf == cache.age(now=11.0)
 
@@ -135,7 +135,7 @@ def entry(key: str, index: int) -> KeyValue:
 
 
 def test_a_copy_of_a_prefix_goes_forward_only() -> None:
-    """It takes all there is, then what changed; what leaves a gap or goes back is refused."""
+    """It accepts a full update and then deltas, but no gap and no older update."""
     cache = KeyCache("a/")
     both = (entry("a/x", 2), entry("a/y", 3))
     assert [KeyChange(2, "a/x", both[0]), KeyChange(3, "a/y", both[1])] == cache.apply(

@@ -67,7 +67,7 @@ async def test_a_service_is_registered_while_the_block_lasts(agent, autojump_clo
 
 
 @pytest.mark.parametrize("error", [NoLeader("none"), Indeterminate("perhaps")], ids=["no", "maybe"])
-async def test_what_may_be_registered_is_withdrawn(agent, error, autojump_clock):
+async def test_a_registration_in_doubt_is_withdrawn(agent, error, autojump_clock):
     """The agent remembers a service although the catalog could not be written."""
     agent.failures[Register] = error
     with pytest.raises(type(error)):
@@ -78,7 +78,7 @@ async def test_what_may_be_registered_is_withdrawn(agent, error, autojump_clock)
 
 
 async def test_a_registration_that_is_cancelled_is_withdrawn(agent, autojump_clock):
-    """It was on its way."""
+    """The request may already have reached the agent."""
     agent.slow.add(Register)
     with trio.move_on_after(1) as scope:
         async with agent.registered(WEB):
@@ -88,7 +88,7 @@ async def test_a_registration_that_is_cancelled_is_withdrawn(agent, autojump_clo
     assert BOTH == agent.asked
 
 
-async def test_what_was_refused_withdraws_nothing(agent, autojump_clock):
+async def test_a_refused_registration_deregisters_nothing(agent, autojump_clock):
     """There may be another service of this id."""
     agent.failures[Register] = ValueError("the check is another's")
     with pytest.raises(ValueError, match="another's"):
@@ -113,7 +113,7 @@ async def test_leaving_is_bounded(agent, autojump_clock):
 
 
 async def test_a_registration_is_repeated_after_a_restart_of_the_agent(agent, autojump_clock):
-    """Until it succeeds, and for the same owner."""
+    """It is retried with the same owner until it succeeds."""
     async with agent.registered(WEB):
         agent.failures[Register] = NoLeader("starting")
         agent.restarted.set()
@@ -129,7 +129,7 @@ async def test_a_registration_is_repeated_after_a_restart_of_the_agent(agent, au
 
 
 async def test_later_blocks_have_later_owners(agent, autojump_clock):
-    """So an agent knows which of two processes registered a service last."""
+    """This tells an agent which of two processes registered a service last."""
     async with agent.registered(WEB), agent.registered(WEB):
         pass
 

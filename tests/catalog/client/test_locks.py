@@ -86,7 +86,7 @@ class Catalog(ContextManagers):
 
 @pytest.fixture
 async def catalog(write, nursery) -> Catalog:
-    """An empty one, with a node."""
+    """A catalog with one node and nothing else."""
     return Catalog(write, nursery)
 
 
@@ -149,7 +149,7 @@ async def test_a_lost_session_is_raised_at_the_end_of_the_block(catalog, autojum
 
 
 async def test_a_session_waits_for_its_node(catalog, nursery, autojump_clock):
-    """An agent that starts is in the catalog a moment later; a check that is missing never is."""
+    """It waits for a node that is not registered yet, but not for a missing check."""
     catalog.registry = Registry()
 
     async def join() -> None:
@@ -166,7 +166,7 @@ async def test_a_session_waits_for_its_node(catalog, nursery, autojump_clock):
 
 
 async def test_an_answer_that_was_lost_makes_no_second_session(catalog, autojump_clock):
-    """The id is the caller's: asking again finds the session made."""
+    """The caller chooses the ID, so a retry finds the existing session."""
     catalog.lose_answers = 1
     async with catalog.session():
         assert 1 == len(catalog.registry.sessions())
@@ -236,7 +236,7 @@ async def test_a_key_that_is_taken_away_cancels_the_block(catalog, autojump_cloc
             await trio.sleep_forever()
 
 
-async def test_what_others_write_does_not_end_a_lock(catalog, autojump_clock):
+async def test_writes_of_other_clients_do_not_end_a_lock(catalog, autojump_clock):
     """Only its holder matters."""
     async with catalog.lock("k", b"mine") as held:
         catalog.do(PutKey("k", b"theirs"))
@@ -254,7 +254,7 @@ async def test_what_others_write_does_not_end_a_lock(catalog, autojump_clock):
 
 
 async def test_nothing_is_written_without_the_lock(catalog, autojump_clock):
-    """`write` is refused once the key is another's."""
+    """`write` is refused once another session holds the key."""
     with pytest.raises(SessionLost):
         async with catalog.lock("k", b"mine") as held:
             catalog.do(DeleteKey("k"))
@@ -263,7 +263,7 @@ async def test_nothing_is_written_without_the_lock(catalog, autojump_clock):
     assert catalog.registry.get("k") is None
 
 
-async def test_a_cancelled_block_lets_go(catalog, autojump_clock):
+async def test_a_cancelled_block_releases_its_lock(catalog, autojump_clock):
     """There is no lock-delay, because the holder released the lock itself."""
     for _ in range(3):
         with trio.move_on_after(1):
@@ -285,8 +285,8 @@ async def test_a_cancelled_waiter_leaves_nothing_behind(catalog, autojump_clock)
         assert () == catalog.registry.sessions()
 
 
-async def test_an_outage_ends_no_wait_but_the_session_does(catalog, nursery, autojump_clock):
-    """Questions are repeated until the session that waits is lost."""
+async def test_a_waiter_survives_an_outage_until_its_session_ends(catalog, nursery, autojump_clock):
+    """Requests are retried until the waiter's session is lost."""
 
     async def hold() -> None:
         async with catalog.lock("k", ttl=100):
@@ -306,7 +306,7 @@ async def test_an_outage_ends_no_wait_but_the_session_does(catalog, nursery, aut
         assert trio.current_time() >= 10
 
 
-async def test_a_lost_answer_to_an_acquisition_is_asked_again(catalog, autojump_clock):
+async def test_an_acquisition_is_retried_after_a_lost_answer(catalog, autojump_clock):
     """Acquiring a key again is idempotent."""
     async with catalog.session() as session:
         catalog.lose_answers = 1
@@ -316,7 +316,7 @@ async def test_a_lost_answer_to_an_acquisition_is_asked_again(catalog, autojump_
 
 
 async def test_a_semaphore_lets_in_as_many_as_it_has_slots(catalog, autojump_clock):
-    """The next one comes when one leaves."""
+    """A waiter enters when a holder leaves."""
     inside, most = 0, 0
 
     async def work() -> None:
@@ -395,7 +395,7 @@ async def test_tasks_of_one_session_share_a_semaphore(catalog, autojump_clock):
 
 @pytest.mark.parametrize("lost", range(4))
 async def test_lost_answers_leave_no_slot_occupied(catalog, autojump_clock, lost):
-    """Neither of an acquisition nor of a release, while the session goes on."""
+    """This holds for acquisitions and for releases, while the session continues."""
     async with catalog.session() as session:
         for number in range(6):
             catalog.lose_answers = lost if number % 2 else 0

@@ -1,4 +1,4 @@
-"""Locks, drained services, copies and what survives, in a real cluster."""
+"""Tests of locks, draining, cached lookups and restarts in a real cluster."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, n
 
 
 async def test_a_lock_outlives_the_leader(agents, nursery):
-    """The servers change, its holder and token do not; the delay of an ended one is kept."""
+    """The lock keeps its holder and its token when the leader changes."""
     servers = await agents.start_three()
     lost = await leader_of(servers)
     others = [server for name, server in servers.items() if name != lost]
@@ -70,8 +70,8 @@ async def test_a_lock_outlives_the_leader(agents, nursery):
             assert held.token.lock_index == token.lock_index + 1
 
 
-async def test_what_is_drained_or_maintained_is_seen_by_all(agents, eventually):
-    """By its flag, or its critical check; both at another agent."""
+async def test_draining_and_maintenance_are_visible_at_other_agents(agents, eventually):
+    """Draining sets a flag, and maintenance adds a critical check."""
     servers = await agents.start_three()
     await servers["s1"].register(Service("web", "a"))
     await servers["s2"].register(Service("web", "b"))
@@ -142,7 +142,7 @@ async def test_registrations_survive_their_agent_and_removals_too(agents, eventu
 
 
 async def test_when_most_clients_fail_at_once_they_stay_in_use(agents, eventually):
-    """With protection against mass eviction; the answer says that it is at work."""
+    """Protection against mass eviction keeps them, and the result reports that."""
     servers = await agents.start_three(eviction_share=0.3, eviction_window=30.0)
     names = ["c1", "c2", "c3"]
     for name in names:

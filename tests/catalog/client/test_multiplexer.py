@@ -49,7 +49,7 @@ async def stack(replica, nursery):
 
 
 async def test_idle_subscriptions_take_one_request_at_a_time(replica, stack, autojump_clock):
-    """However many there are; and each knows that it is current."""
+    """Any number of them share the request, and each knows that it is current."""
     found = [await stack.follow(f"web-{number}") for number in range(300)]
     for one in found:
         await anext(one)
@@ -80,7 +80,7 @@ async def test_each_subscription_gets_its_own_changes(replica, stack, autojump_c
 
 
 async def test_another_server_continues_without_a_gap(replica, stack, autojump_clock):
-    """It does not have the requests; changes of the meantime are reported."""
+    """The new server does not know the subscriptions, but reports the missed changes."""
     web = await stack.follow("web")
     await anext(web)
     replica.restart()
@@ -104,7 +104,7 @@ async def test_without_a_server_subscriptions_grow_old(replica, stack, autojump_
 
 
 async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autojump_clock):
-    """Those that were closed at once, and those of a client that vanished with the next request."""
+    """It drops closed ones at once, and those of a vanished client at the next request."""
     transport = Multiplexer(replica, nursery)
     one, two = (Subscription(name, transport, random=Random(1)) for name in ("web", "db"))
     async with background_task(nursery, one.run):

@@ -1,4 +1,4 @@
-"""A subscriber's end, against a server that is a script."""
+"""Tests of subscriptions against a scripted server."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ from catalog.values.model import (
 
 
 def instance(number: int) -> Instance:
-    """The instance that came with this index."""
+    """Return the instance that was added at this index."""
     return Instance(Node("n", "h"), Service("web", f"web-{number}"), None, (), number, number)
 
 
 def added(number: int) -> Change:
-    """The change that brought it."""
+    """Return the change that added that instance."""
     return Change(number, ChangeKind.ADDED, instance(number))
 
 
 class Script:
-    """Answers questions one by one, with what the test says next."""
+    """Answers each request with the next reply that the test provides."""
 
     def __init__(self) -> None:
         self.asked: list[int | None] = []
@@ -58,20 +58,20 @@ class Script:
 
 @pytest.fixture
 def script() -> Script:
-    """Nothing said yet."""
+    """A script without replies."""
     return Script()
 
 
 @pytest.fixture
 async def web(script, nursery):
-    """A running subscription to it."""
+    """A running subscription to the scripted server."""
     subscription = Subscription("web", Direct(script), random=Random(1), waiting_max=3)
     async with background_task(nursery, subscription.run):
         yield subscription
 
 
 async def test_first_comes_the_view_and_then_each_change(script, web, autojump_clock):
-    """Every question names what the answers so far have brought."""
+    """Each request continues from the index of the previous reply."""
     assert inf == web.age
     assert () == web.view.instances
     script.say(View(3, "web", (instance(3),)))
@@ -86,7 +86,7 @@ async def test_first_comes_the_view_and_then_each_change(script, web, autojump_c
     assert 4 == len(web.view.instances)
 
 
-async def test_a_reader_alone_asks_by_itself(script, nursery, autojump_clock):
+async def test_a_reader_without_a_block_sends_its_own_requests(script, nursery, autojump_clock):
     """Without a block the reader sends the requests, and survives a lost server."""
     script.say(View(1, "web", (instance(1),)))
     script.say(NoServers("gone"))
@@ -156,7 +156,7 @@ async def test_a_slow_reader_gets_a_view_instead(script, web, autojump_clock):
     assert added(7) == await anext(web)
 
 
-async def test_a_forgotten_past_gives_a_view_if_anything_changed(script, web, autojump_clock):
+async def test_truncated_history_gives_a_view_if_anything_changed(script, web, autojump_clock):
     """The server sends a full view, which wakes the reader only if its index is newer."""
     script.say(View(1, "web", (instance(1),)))
     await anext(web)
@@ -166,7 +166,7 @@ async def test_a_forgotten_past_gives_a_view_if_anything_changed(script, web, au
     assert View(9, "web", (instance(9),)) == await anext(web)
 
 
-async def test_a_cluster_founded_anew_begins_from_nothing(script, web, autojump_clock):
+async def test_a_rebuilt_cluster_resets_the_subscription(script, web, autojump_clock):
     """Its indexes mean something else; the reader gets a view of it."""
     script.say(View(100, "web", (instance(100),)), epoch="old")
     await anext(web)
@@ -190,7 +190,7 @@ async def test_the_end_of_the_block_ends_the_iteration(script, nursery, autojump
 
 
 async def test_a_prefix_is_followed_like_a_service(nursery, autojump_clock):
-    """First all keys, then each change; all of them again when the past was forgotten."""
+    """It delivers all keys, then each change, and all keys again if history was dropped."""
     send, receive = trio.open_memory_channel[KeyNews](9)
     asked = []
 
@@ -217,8 +217,8 @@ async def test_a_prefix_is_followed_like_a_service(nursery, autojump_clock):
         assert config.age == 0.0
 
 
-async def test_the_time_that_an_answer_was_on_its_way_makes_it_older(script, web, autojump_clock):
-    """The server had the question for 3 of 5 seconds: for 2 the answer may have travelled."""
+async def test_transit_time_counts_towards_the_age(script, web, autojump_clock):
+    """The server held the request for 3 of 5 seconds, so the reply may be 2 seconds old."""
     await trio.sleep(5)
     script.say(View(3, "web", ()), age=1.0, held=3.0)
     await trio.testing.wait_all_tasks_blocked()
@@ -226,9 +226,7 @@ async def test_the_time_that_an_answer_was_on_its_way_makes_it_older(script, web
     assert 3.0 == web.age
 
 
-async def test_a_view_without_its_past_is_reported_also_if_it_looks_the_same(
-    script, web, autojump_clock
-):
+async def test_a_view_after_truncated_history_is_always_reported(script, web, autojump_clock):
     """An instance may have come and gone meanwhile; there is no silent gap."""
     script.say(View(3, "web", (instance(3),)))
     await anext(web)

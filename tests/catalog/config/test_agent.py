@@ -1,4 +1,4 @@
-"""Settings that make sense, and those that are refused with a sentence."""
+"""Tests of the validation of an agent's settings."""
 
 from __future__ import annotations
 
@@ -84,8 +84,8 @@ def test_a_dev_agent_is_a_server_by_itself():
     assert 0.1 == config.raft.election_timeout
 
 
-def test_a_server_with_data_need_not_say_how_it_began():
-    """Whether the directory has data is found out when the agent starts."""
+def test_a_server_with_data_needs_no_bootstrap_setting():
+    """The agent checks at startup whether the directory has data."""
     assert AgentConfig("a", server=True, data_dir="x").data_dir is not None
 
 
@@ -99,7 +99,7 @@ def test_servers_stop_and_clients_leave():
 
 
 def test_no_two_pools_of_gossip_have_the_same_label():
-    """Whatever clusters and data centres are called, also one like the pool of all."""
+    """This holds for any names of clusters and data centres, even the WAN pool's name."""
     names = [(one, two) for one in ("a", "a/b", "a/*") for two in ("b", "c")]
     configs = [AgentConfig("s", cluster=cluster, datacenter=dc) for cluster, dc in names]
     pools = {config.pool for config in configs}

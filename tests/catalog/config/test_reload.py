@@ -22,7 +22,7 @@ ENCRYPT = base64.b64encode(bytes(range(32))).decode()
 
 
 def write(path: Path, address: str, services: str, *, more: str = "") -> None:
-    """Write the file of a server alone."""
+    """Write the configuration file of a single server."""
     path.write_text(
         f'name = "s1"\nserver = true\nbootstrap_expect = 1\nbind = "{address}"\n{more}\n'
         + "".join(f'[[service]]\nname = "{name}"\n' for name in services.split())
@@ -75,13 +75,13 @@ async def test_services_follow_the_file(tmp_path, eventually):
 
 
 async def test_an_agent_without_a_file_says_so(agents):
-    """Reloading is for those that were started with one."""
+    """Only an agent that was started with a file can reload it."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     with pytest.raises(ValueError, match="no configuration file"):
         await agent.ask(Reload())
 
 
-async def test_two_clusters_of_agents_meet_by_request(agents, unused_address):
+async def test_a_join_request_merges_two_gossip_pools(agents, unused_address):
     """The error names an address that does not answer."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     client = await agents.start("c1")
@@ -92,7 +92,7 @@ async def test_two_clusters_of_agents_meet_by_request(agents, unused_address):
 
 
 async def test_keys_of_gossip_are_changed_everywhere_and_kept(agents, tmp_path):
-    """By one request; without keys there is nothing to change."""
+    """One request changes them. An agent without keys refuses the request."""
     plain = await agents.start("p1", server=True, bootstrap_expect=1)
     with pytest.raises(ValueError, match="no keyring"):
         await plain.ask(ChangeKeys())

@@ -63,7 +63,7 @@ def trust_of(settings) -> Trust:
 
 
 async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, caplog):
-    """Servers, a client agent and a user; nothing is warned of as insecure."""
+    """Servers, a client agent and a user connect, and no security warning is logged."""
     servers = {}
     for name in ("s1", "s2", "s3"):
         join = [servers["s1"].address] if servers else []
@@ -78,7 +78,7 @@ async def test_a_cluster_by_tls_serves_those_with_a_certificate(agents, issue, c
     assert "neither secret nor authentic" not in caplog.text
 
 
-async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
+async def test_unauthenticated_callers_are_refused_with_a_reason(agents, issue, caplog):
     """This covers missing TLS, unexpected TLS, and a foreign certificate."""
     caplog.set_level(logging.INFO, logger="catalog")
     server = await agents.start_server("s1", bootstrap_expect=1, **issue("s1", ROLE))
@@ -100,7 +100,7 @@ async def test_strangers_are_refused_with_a_reason(agents, issue, caplog):
     ("certificate", "says"),
     [(("s2", CLIENT), "lacks the name server."), (("s9", ROLE), "lacks the name s2")],
 )
-async def test_a_clients_certificate_is_no_servers(
+async def test_a_client_certificate_cannot_act_as_a_server(
     agents, issue, eventually, caplog, unchecked, certificate, says
 ):
     """With a client's or another server's certificate an agent gets no vote and no log."""
@@ -129,8 +129,8 @@ async def test_a_clients_certificate_is_no_servers(
         (("s1", ROLE), "theirs", "other agents will not accept"),
     ],
 )
-def test_a_server_looks_at_its_own_certificate(issue, names, authority, says):
-    """Else only the logs of other servers would say what is wrong with it."""
+def test_a_server_checks_its_own_certificate(issue, names, authority, says):
+    """Otherwise only the logs of other servers would say what is wrong with it."""
     settings = {**issue(*names, authority=authority), "tls_ca": issue(USER)["tls_ca"]}
     server = AgentConfig("s1", server=True, bootstrap_expect=1, **settings)
     with pytest.raises(ConfigError, match=says):
@@ -138,7 +138,7 @@ def test_a_server_looks_at_its_own_certificate(issue, names, authority, says):
 
 
 async def test_agents_give_their_requests_to_servers_only(agents, issue, unchecked):
-    """One that calls itself a server by gossip, and cannot prove it, is not asked."""
+    """An agent that claims to be a server without a server certificate gets no requests."""
     fake = await agents.start("f1", server=True, bootstrap_expect=1, **issue("f1", CLIENT))
     client = await agents.start("c1", join=[fake.address], hold=0.5, **issue("c1", CLIENT))
     with pytest.raises(NoServers, match="lacks the name server"):
@@ -186,8 +186,8 @@ async def test_a_plain_text_connection_is_closed(agents, issue, magic):
                 assert b"" == await stream.receive_some()
 
 
-def test_files_that_do_not_fit_are_named(issue, tmp_path):
-    """Before anything is started."""
+def test_mismatched_tls_files_are_named(issue, tmp_path):
+    """The error comes before anything is started."""
     files = issue("s1", ROLE)
     other = issue("s2", ROLE)
     for spoilt in (
@@ -228,7 +228,7 @@ WAN = {"bind_wan": "127.0.0.1:0", "gossip_wan": rumor.Config.local()}
 
 
 async def test_servers_prove_their_data_centre_to_each_other(unchecked, agents, issue, eventually):
-    """One that others take for a server of dc2 is asked only if its certificate says so, too."""
+    """A server of dc2 gets requests only if its certificate is for dc2."""
     role = "server.dc2.catalog"
     wan = {**WAN, "hold": 0.5}
     here = await agents.start("s1", server=True, bootstrap_expect=1, **wan, **issue("s1", ROLE))
@@ -277,7 +277,7 @@ async def test_a_user_does_not_send_requests_to_another_user(agents, issue, unch
 
 
 async def test_raft_does_not_connect_to_a_client_agent(agents, issue, unchecked):
-    """Not even if its certificate has the expected name."""
+    """This holds even if its certificate has the expected name."""
     fake = await agents.start("s2", server=True, bootstrap_expect=1, **issue("s2", CLIENT))
     own = trust_of(issue("s1", ROLE))
     async with await trio.open_tcp_stream(*parse_address(fake.address)) as stream:

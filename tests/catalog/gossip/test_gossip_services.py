@@ -1,4 +1,4 @@
-"""Services with gossip replication: without servers, beside Raft's, and when the servers fail."""
+"""Tests of gossip services: without servers, mixed with Raft services, and during outages."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from catalog.requests import Overview
 
 @pytest.mark.parametrize("serverless", [False, True])
 async def test_a_gossip_instance_wakes_the_overview_and_counts_once(agents, nursery, serverless):
-    """Although the agent that is asked and its server both know the instance."""
+    """Both the local agent and its server know the instance."""
     settings = {"serverless": True} if serverless else {"server": True, "bootstrap_expect": 1}
     first = await agents.start("a", **settings)
     second = await agents.start("b", join=[first.address], serverless=serverless)

@@ -113,7 +113,7 @@ def test_an_expression_and_its_negation_disagree(expression: str) -> None:
     ],
 )
 def test_a_selector_through_a_list_means_any_element(expected: bool, expression: str) -> None:
-    """As in go-bexpr, also for negated operators; fields that JSON leaves out are empty."""
+    """Negated operators do too, as in go-bexpr. Fields that JSON omits count as empty."""
     assert expected is parse_filter(expression, INSTANCE_FIELDS)(INSTANCE)
 
 
@@ -214,7 +214,7 @@ def truth(term: Any, thing: dict[str, str]) -> bool:
 def test_connectives_agree_with_plain_evaluation(
     term: tuple[str, Any], thing: dict[str, str]
 ) -> None:
-    """Any combination of `and`, `or`, `not` and parentheses."""
+    """The test draws any combination of `and`, `or`, `not` and parentheses."""
     expression, meaning = term
 
     assert truth(meaning, thing) == parse_filter(expression)(thing)

@@ -79,20 +79,20 @@ class Catalog:
 
 @pytest.fixture
 def catalog(write) -> Catalog:
-    """An empty one."""
+    """An empty catalog."""
     return Catalog(write)
 
 
 @pytest.fixture
 async def anti_entropy(catalog, nursery) -> AntiEntropy:
-    """Keeps it up to date."""
+    """The anti-entropy of one agent for that catalog."""
     anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1))
     nursery.start_soon(anti_entropy.run)
     return anti_entropy
 
 
 async def test_registering_returns_when_the_catalog_has_it(catalog, anti_entropy, autojump_clock):
-    """At the index of the write; removal likewise."""
+    """Registration and deregistration return the index of their write."""
     index = await anti_entropy.register(Register(Service("web")))
     assert index == catalog.registry.applied
     assert {"web": Status.PASSING} == catalog.statuses()
@@ -104,7 +104,7 @@ async def test_registering_returns_when_the_catalog_has_it(catalog, anti_entropy
 
 
 async def test_registrations_at_the_same_time_share_writes(catalog, anti_entropy, autojump_clock):
-    """Whatever came while a write was under way goes with the next."""
+    """Registrations that arrive during a write share the next write."""
     async with trio.open_nursery() as nursery:
         for number in range(50):
             nursery.start_soon(anti_entropy.register, Register(Service("web", f"web-{number}")))
@@ -113,7 +113,7 @@ async def test_registrations_at_the_same_time_share_writes(catalog, anti_entropy
     assert catalog.writes <= 4
 
 
-async def test_what_could_not_be_written_is_written_later(catalog, anti_entropy, autojump_clock):
+async def test_a_failed_write_is_retried_later(catalog, anti_entropy, autojump_clock):
     """The caller gets the error, and the agent keeps the registration."""
     await trio.sleep(1)
     catalog.down = True
@@ -127,7 +127,7 @@ async def test_what_could_not_be_written_is_written_later(catalog, anti_entropy,
     assert {"web": Status.PASSING} == catalog.statuses()
 
 
-async def test_a_service_is_waited_for_until_it_is_another_one(anti_entropy, autojump_clock):
+async def test_a_local_blocking_query_waits_until_the_service_differs(anti_entropy, autojump_clock):
     """The wait also ends at its timeout, and is skipped without a service to compare."""
     before, after = Service("web", port=1), Service("web", port=2)
     await anti_entropy.register(Register(before))
@@ -145,7 +145,7 @@ async def test_a_service_is_waited_for_until_it_is_another_one(anti_entropy, aut
 
 
 async def test_tampering_is_repaired(catalog, anti_entropy, autojump_clock):
-    """By the full comparison, at the latest after two intervals."""
+    """The full comparison repairs it within two intervals."""
     await anti_entropy.register(Register(Service("web")))
     catalog.do(DeregisterService("n", "web"))
     catalog.do(RegisterService("n", Service("web", "zombie")))
@@ -215,8 +215,8 @@ async def test_a_heartbeat_needs_its_check(anti_entropy, autojump_clock):
         await anti_entropy.heartbeat(Heartbeat("web"))
 
 
-async def test_more_than_an_entry_holds_is_split(catalog, anti_entropy, autojump_clock):
-    """A hundred services with all the metadata that is allowed."""
+async def test_an_oversized_batch_is_split(catalog, anti_entropy, autojump_clock):
+    """The test registers a hundred services with the largest allowed metadata."""
     meta = {str(number): "x" * META_VALUE_CHARS_MAX for number in range(64)}
     async with trio.open_nursery() as nursery:
         for number in range(100):
@@ -244,7 +244,7 @@ async def test_outputs_alone_are_written_now_and_then(catalog, anti_entropy, aut
 
 
 async def test_registrations_survive_their_agent(catalog, nursery, tmp_path, autojump_clock):
-    """Those from outside; with checks, drain state and maintenance. What was removed is gone."""
+    """External registrations return with checks, draining and maintenance; removed ones do not."""
 
     def start() -> AntiEntropy:
         record = open_record(AgentConfig("n", data_dir=tmp_path))
@@ -324,7 +324,7 @@ async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_cl
 async def test_a_burst_of_registrations_shares_files(
     catalog, tmp_path, autojump_clock, monkeypatch
 ):
-    """Whatever came while the file was written goes with the next one."""
+    """Registrations that arrive while the file is written share the next write."""
     record = open_record(AgentConfig("n", data_dir=tmp_path))
     files = 0
     save = record.save
@@ -360,7 +360,7 @@ class KnownAgents:
         self.bell = trio.Event()
 
 
-async def test_a_server_that_comes_is_compared_with_soon(
+async def test_a_new_server_triggers_an_early_comparison(
     catalog, anti_entropy, nursery, autojump_clock
 ):
     """A new server may lack entries; a server that leaves causes no comparison."""
@@ -377,7 +377,7 @@ async def test_a_server_that_comes_is_compared_with_soon(
     assert {"web": Status.PASSING} == catalog.statuses()
 
 
-async def test_all_is_forgotten_at_once_when_leaving(catalog, anti_entropy, autojump_clock):
+async def test_leaving_deregisters_all_services(catalog, anti_entropy, autojump_clock):
     """The services are deregistered before the agent leaves."""
     await anti_entropy.register(Register(Service("web", "a")))
     await anti_entropy.register(Register(Service("web", "b")))
@@ -387,7 +387,7 @@ async def test_all_is_forgotten_at_once_when_leaving(catalog, anti_entropy, auto
 
 
 async def test_the_index_is_one_at_which_the_catalog_has_it(catalog, nursery, autojump_clock):
-    """Also if it was written by a write whose answer was lost."""
+    """This holds even if the answer to the write was lost."""
     anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1))
     await anti_entropy.register(Register(Service("web", "first")))
     catalog.loses_answers = True
@@ -499,8 +499,8 @@ async def test_the_first_owner_does_not_deregister_the_second(
     assert {} == catalog.statuses()
 
 
-async def test_a_report_costs_the_same_beside_a_thousand_services(catalog, nursery):
-    """Also one that changes the status, and so the catalog; counted in calls of functions."""
+async def test_the_cost_of_a_report_is_independent_of_other_services(catalog, nursery):
+    """The cost is counted in function calls, and includes reports that change the status."""
     calls = []
     for size in (10, 1000):
         anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1))
@@ -527,7 +527,7 @@ async def test_a_report_costs_the_same_beside_a_thousand_services(catalog, nurse
 
 
 async def test_a_change_of_status_is_logged_with_its_output(anti_entropy, caplog, autojump_clock):
-    """So the log says why a service is critical."""
+    """The log thus says why a service is critical."""
     caplog.set_level("INFO", "catalog")
     await anti_entropy.register(Register(Service("web", checks=[TtlCheck(5, id="c")])))
     for status, output in ((Status.PASSING, "fine"), (Status.CRITICAL, "503 Service Unavailable")):

@@ -26,7 +26,7 @@ class Servers(LocalReplica):
 
     @property
     def view(self) -> View:
-        """What the server has of "web"."""
+        """Return the server's view of "web"."""
         return self.registry.lookup("web")
 
     @property
@@ -49,7 +49,7 @@ async def servers(write, nursery) -> Servers:
 
 @pytest.fixture
 async def cached(servers, nursery) -> LookupCache:
-    """No copies yet."""
+    """An empty cache."""
     return LookupCache(servers, nursery, Random(1))
 
 
@@ -77,7 +77,7 @@ async def test_only_the_first_lookup_asks(cached, servers, autojump_clock):
 async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
     cached, servers, autojump_clock
 ):
-    """Between two signs of life it may be older than the asker wants."""
+    """Between two updates the copy may become older than the caller accepts."""
     await cached.lookup(Lookup("web", max_age=1.0))
     await trio.sleep(4)
     found = await cached.lookup(Lookup("web", max_age=1.0))
@@ -87,7 +87,7 @@ async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
 
 
 async def test_without_servers_the_copy_answers_and_says_its_age(cached, servers, autojump_clock):
-    """However old; and what was never asked for cannot be answered."""
+    """The copy is used at any age. A service that was never looked up has no copy."""
     await cached.lookup(Lookup("web", max_age=1.0))
     await trio.sleep(1)
     servers.fail(NoServers("down"))
@@ -108,7 +108,7 @@ async def test_without_servers_the_copy_answers_and_says_its_age(cached, servers
     assert (True, True) == (found.cached, found.age < 10)
 
 
-async def test_what_a_copy_cannot_answer_is_asked(cached, servers, autojump_clock):
+async def test_other_lookups_go_to_a_server(cached, servers, autojump_clock):
     """Sorting by distance and blocking queries need a server."""
     await cached.lookup(Lookup("web", near="n", max_age=60.0))
     await cached.lookup(Lookup("web", node_meta={"a": "b"}, max_age=60.0))

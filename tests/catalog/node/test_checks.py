@@ -40,7 +40,7 @@ async def checker():
 
 @pytest.fixture
 async def server(nursery):
-    """The base of URLs of an HTTP server of few words."""
+    """The base URL of a minimal HTTP server."""
 
     async def serve(stream: trio.SocketStream) -> None:
         request = b""
@@ -70,7 +70,7 @@ async def server(nursery):
         ("/silent", Status.CRITICAL, "no answer within 0.2 s"),
     ],
 )
-async def test_a_get_tells_how_the_service_fares(checker, server, path, status, says):
+async def test_the_http_status_decides_the_check_status(checker, server, path, status, says):
     """2xx passes, 429 warns, all else is critical; redirects are followed, but not for ever."""
     timeout = 0.2 if path == "/silent" else 10.0
     found, output = await checker.probe(HttpCheck(f"http://{server}{path}", timeout=timeout))

@@ -1,4 +1,4 @@
-"""The next deadline, whatever was postponed, brought forward or removed."""
+"""Tests of deadlines that are postponed, brought forward or removed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEYS = ("a", "b", "c")
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(KEYS), st.integers(0, 9) | st.just(inf))))
 def test_the_next_deadline_is_the_soonest(changes: list[tuple[str, float]]) -> None:
-    """After any changes, and `due` names each key once."""
+    """This holds after any changes, and `due` returns each key once."""
     current: dict[str, float] = {}
     deadlines = Deadlines(lambda key: current.get(key, inf))
     for key, deadline in changes:
@@ -33,7 +33,7 @@ def test_the_next_deadline_is_the_soonest(changes: list[tuple[str, float]]) -> N
 
 
 def test_postponed_deadlines_take_no_memory() -> None:
-    """A check that reports for ever, and one whose status changes again and again."""
+    """The test covers endless reports and endless changes of status."""
     current = {"a": 1.0}
     deadlines = Deadlines(lambda key: current.get(key, inf))
     for now in range(1000):

@@ -27,7 +27,7 @@ WEB = Service("web", checks=[TtlCheck(10, id="c")])
 
 @pytest.fixture
 def local() -> LocalState:
-    """An agent with a service, a check of it alone, and a check of the node."""
+    """An agent with a service, a separately registered check of it, and a node check."""
     local = LocalState(Node("n1", "10.0.0.1"))
     local.register(WEB, now=0.0)
     local.register_check(TtlCheck(10, id="extra"), "web", now=0.0)
@@ -42,7 +42,9 @@ def synced(local: LocalState, registry: Registry, write: Write) -> Registry:
     return registry
 
 
-def test_checks_alone_are_entered_with_their_owners(local: LocalState, synced: Registry) -> None:
+def test_separate_checks_are_registered_with_their_owners(
+    local: LocalState, synced: Registry
+) -> None:
     """A check belongs to a service or to the node; afterwards nothing differs."""
     (instance,) = synced.lookup("web", healthy=False).instances
 
@@ -73,7 +75,9 @@ def test_maintenance_is_a_critical_check(local: LocalState, synced: Registry, wr
     assert before.checks == synced.node("n1").checks
 
 
-def test_what_only_the_catalog_has_goes(local: LocalState, synced: Registry, write: Write) -> None:
+def test_checks_that_only_the_catalog_has_are_removed(
+    local: LocalState, synced: Registry, write: Write
+) -> None:
     """Checks that other clients added to this node or its services are removed."""
     write(
         synced,
@@ -90,7 +94,7 @@ def test_what_only_the_catalog_has_goes(local: LocalState, synced: Registry, wri
 def test_a_removed_check_is_written_again(
     local: LocalState, synced: Registry, write: Write
 ) -> None:
-    """Also one that came with its service."""
+    """This includes a check that was registered with its service."""
     local.report("c", Status.PASSING, now=1.0)
     write(synced, DeregisterCheck("n1", "c"), DeregisterCheck("n1", "disk"))
     operations = difference(local, synced.node("n1"))
@@ -104,7 +108,7 @@ def test_a_removed_check_is_written_again(
     assert difference(local, synced.node("n1")) == ()
 
 
-def test_a_check_that_changed_hands_is_moved(
+def test_a_check_with_a_new_owner_is_moved(
     local: LocalState, synced: Registry, write: Write
 ) -> None:
     """The check is first removed from its old owner, so that its ID is free."""
@@ -147,9 +151,7 @@ def test_outputs_wait_for_a_rarer_pass(local: LocalState, synced: Registry, writ
     assert RegisterCheck("n1", local.states["extra"], "web") == operation
 
 
-def test_the_service_of_the_servers_stays_on_a_server_alone(
-    registry: Registry, write: Write
-) -> None:
+def test_only_servers_keep_the_built_in_service(registry: Registry, write: Write) -> None:
     """The leader wrote it, so a server's agent leaves it alone; a client has no such service."""
     server, client = Node("n1", "10.0.0.1", role=Role.SERVER), Node("n1", "10.0.0.1")
     write(registry, *difference(LocalState(server), None), RegisterService("n1", Service("consul")))
@@ -159,10 +161,10 @@ def test_the_service_of_the_servers_stays_on_a_server_alone(
     assert (DeregisterService("n1", "consul"),) == difference(LocalState(client), view)
 
 
-def test_what_is_known_after_a_write_leads_to_the_same_next_write(
+def test_the_predicted_state_leads_to_the_same_next_write(
     local: LocalState, synced: Registry
 ) -> None:
-    """So the agent need not read the catalog before each change."""
+    """The agent therefore need not read the catalog before each change."""
     view = synced.node("n1")
     known = stored_after(local, {}, local.registrations)
     local.maintain("web", "new disk")

@@ -42,7 +42,7 @@ def test_thresholds_count_results_in_a_row(
     results: list[Status],
     states: list[Status],
 ) -> None:
-    """A state is left after so many results of the other sort in a row, and one breaks the row."""
+    """The status changes after enough consecutive results; a different one resets the count."""
     check = kind("x:1", success_before_passing=success, failures_before_critical=failures)
 
     assert states == feed(check, *results)
@@ -58,7 +58,7 @@ def test_below_the_threshold_nothing_changes() -> None:
     assert run.observe(C, "refused", now=3.0)
 
 
-def test_the_application_is_believed_at_once() -> None:
+def test_ttl_reports_apply_at_once() -> None:
     """A TTL check takes each report as it is."""
     assert feed(TtlCheck(9), C, P, W) == [C, P, W]
 
@@ -71,7 +71,7 @@ def test_the_first_reason_for_a_critical_status_is_reported() -> None:
     assert not run.observe(C, "504", now=2.0)
 
 
-def test_a_change_is_told_from_a_repetition() -> None:
+def test_a_repeated_status_is_not_a_change() -> None:
     """Only another status counts as a change; the output is kept all the same."""
     run = CheckRun.begin("c", TtlCheck(9), now=0.0)
 

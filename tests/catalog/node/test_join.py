@@ -41,7 +41,7 @@ async def test_an_agent_joins_by_srv_records_or_by_a_function(agents, monkeypatc
 
 
 async def test_an_agent_at_the_ipv6_wildcard_accepts_ipv4(agents):
-    """Joining uses TCP."""
+    """Joining uses TCP, so this tests the listener."""
     try:
         trio.socket.socket(trio.socket.AF_INET6).close()
     except OSError:

@@ -25,7 +25,7 @@ def config(tmp_path: Path) -> AgentConfig:
 
 
 def test_without_a_key_gossip_goes_in_clear(tmp_path):
-    """Neither in the settings nor on disk."""
+    """There is no key in the settings or on disk."""
     assert load_keyring(AgentConfig("a")) is None
     assert load_keyring(AgentConfig("a", server=True, data_dir=tmp_path)) is None
     assert [] == list(tmp_path.iterdir())
@@ -37,7 +37,7 @@ def test_without_a_directory_the_setting_is_used():
 
 
 def test_a_key_that_was_never_changed_is_not_stored(config):
-    """So a wrong one can be corrected in the settings: it may never have worked."""
+    """A wrong key can thus be corrected in the settings."""
     assert OLD == load_keyring(config).primary
     corrected = evolve(config, encrypt=base64.b64encode(NEW).decode())
 
@@ -46,7 +46,7 @@ def test_a_key_that_was_never_changed_is_not_stored(config):
 
 
 def test_a_setting_that_was_changed_replaces_the_stored_keys(config, caplog):
-    """Also after a change by request; the stored keys still decrypt."""
+    """This holds even after a change by request. The stored keys still decrypt."""
     third = bytes(range(1, 33))
     load_keyring(config).install(NEW)
     load_keyring(config).use(NEW)
@@ -72,7 +72,7 @@ def test_keys_that_were_changed_are_used_after_a_restart(config):
     assert 0o600 == (config.data_dir / "keyring.json").stat().st_mode & 0o777
 
 
-def test_what_cannot_be_kept_is_not_done(config, monkeypatch):
+def test_an_unsaved_key_change_is_refused(config, monkeypatch):
     """A key change that cannot be saved is refused."""
     ring = load_keyring(config)
 

@@ -59,7 +59,7 @@ def test_an_unknown_node_is_entered_with_all_it_has(local: LocalState) -> None:
     ) == difference(local, None)
 
 
-def test_what_agrees_is_not_written(local: LocalState, synced: Registry) -> None:
+def test_nothing_is_written_without_a_difference(local: LocalState, synced: Registry) -> None:
     """An agent in step with the catalog writes nothing."""
     assert difference(local, synced.node("n1")) == ()
 
@@ -80,7 +80,7 @@ def test_the_agent_wins_over_the_catalog(local: LocalState, synced: Registry, wr
     ) == difference(local, synced.node("n1"))
 
 
-def test_the_nodes_description_is_the_leaders_business(
+def test_only_the_leader_describes_the_node(
     local: LocalState, synced: Registry, write: Write
 ) -> None:
     """The leader writes it from gossip, and the agent does not overwrite it."""
@@ -90,7 +90,7 @@ def test_the_nodes_description_is_the_leaders_business(
 
 
 def test_output_alone_may_wait(local: LocalState, synced: Registry) -> None:
-    """Another output is written on a full pass only; another status always."""
+    """A new output is written only in a full comparison, and a new status at once."""
     local.report("c", Status.PASSING, "busy", now=1.0)
     view = synced.node("n1")
     assert difference(local, view, outputs=False) == ()
@@ -142,8 +142,8 @@ def test_a_check_id_is_used_once(local: LocalState) -> None:
     assert list(local.services) == ["web"]
 
 
-def test_what_is_not_registered_is_not_taken(local: LocalState) -> None:
-    """Reports and removals of unknown things fail in words."""
+def test_unknown_services_and_checks_are_refused(local: LocalState) -> None:
+    """Reports and removals for them raise descriptive errors."""
     with pytest.raises(NotRegistered, match="no check 'x'"):
         local.report("x", Status.PASSING, now=0.0)
     with pytest.raises(NotRegistered, match="no service 'x'"):
@@ -213,7 +213,7 @@ def test_one_pass_makes_the_catalog_agree(
     assert local.states == {state.id: state for one in view.instances for state in one.checks}
 
 
-def test_a_check_alone_goes_with_its_service(local: LocalState) -> None:
+def test_a_separate_check_is_removed_with_its_service(local: LocalState) -> None:
     """The service's maintenance check is removed too."""
     local.register_check(TtlCheck(5, id="extra"), "web", now=0.0)
     local.maintain("web", "why")
@@ -223,7 +223,7 @@ def test_a_check_alone_goes_with_its_service(local: LocalState) -> None:
     assert local.entries() == ()
 
 
-def test_a_check_alone_needs_an_id_of_its_own_and_its_service(local: LocalState) -> None:
+def test_a_separate_check_needs_a_unique_id_and_its_service(local: LocalState) -> None:
     """Nothing is registered otherwise."""
     before = local.entries()
     local.register(Service("db"), now=0.0)
@@ -259,8 +259,8 @@ def test_a_critical_check_of_the_node_removes_nothing(local: LocalState) -> None
     assert local.expire(now=100.0) == ([], [])
 
 
-def test_a_server_does_not_take_on_the_service_of_the_servers() -> None:
-    """The leader keeps that one; on a client the name is as good as any."""
+def test_a_server_cannot_register_the_built_in_service() -> None:
+    """The leader maintains that service. A client agent may use the name."""
     with pytest.raises(ValueError, match="the leader registers"):
         LocalState(Node("n1", "10.0.0.1", role=Role.SERVER)).register(Service("consul"), now=0.0)
     local = LocalState(NODE)

@@ -32,14 +32,14 @@ def test_metadata_round_trips(metadata):
         {"role": "server", "dc": "d", "expect": "x"},
     ],
 )
-def test_strangers_are_refused(meta):
+def test_foreign_metadata_is_refused(meta):
     """Not every member of a gossip cluster is an agent."""
     with pytest.raises(ProtocolError):
         AgentMetadata.from_meta(meta)
 
 
 def test_one_agent_is_seen_in_three_ways():
-    """By users with its port, by the catalog as a node, by reconciliation with its health."""
+    """The metadata yields a member for users, a catalog node, and input for reconciliation."""
     said = AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"})
     known = KnownAgent("a", ("10.0.0.1", 8300), MemberHealth.SUSPECT, said)
 

@@ -28,8 +28,8 @@ def config(tmp_path) -> AgentConfig:
     return AgentConfig("n", data_dir=tmp_path / "data")
 
 
-def test_what_is_saved_is_found(config):
-    """All of it; a new agent has nothing, and one without a directory no file."""
+def test_saved_registrations_are_loaded(config):
+    """A new agent has none, and an agent without a directory has no file."""
     record = open_record(config)
     assert Kept("n") == record.kept
     record.save(KEPT)
@@ -49,7 +49,7 @@ def test_saving_the_same_again_writes_nothing(config):
 
 
 def test_a_damaged_file_is_refused_wherever_it_is_damaged(config):
-    """With its name, and what to do; nothing is made of it."""
+    """The error names the file and the remedy, and no part of the file is used."""
     record = open_record(config)
     record.save(KEPT)
     good = record.path.read_bytes()

@@ -188,8 +188,8 @@ async def test_a_request_is_made_as_it_is_described(checker, nursery):
     nursery.cancel_scope.cancel()
 
 
-def test_an_alias_says_what_it_stands_for():
-    """The worst of the service and its node, without the alias itself; critical if it is gone."""
+def test_an_alias_check_copies_its_target():
+    """It has the worst status of the service and its node, and is critical without a target."""
     node, sick = Node("n", "h"), CheckState("c", Status.WARNING)
     mirror = CheckState("m", Status.CRITICAL)
     web = Instance(node, Service("web"), None, (sick, mirror), 1, 1)

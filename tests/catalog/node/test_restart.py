@@ -10,7 +10,7 @@ from catalog import Service, Status, TtlCheck
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):
-    """A service reported just before, and need not again for ten minutes."""
+    """The service has just reported, and its TTL is ten minutes."""
     gossip = rumor.Config()  # the usual one, by which a node does not fail within a second
     server = await agents.start_server("s", bootstrap_expect=1, gossip=gossip)
     settings = {

@@ -1,4 +1,4 @@
-"""How often an agent compares: Consul's numbers."""
+"""Tests of the anti-entropy interval, which follows Consul."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from catalog.node.sync_interval import SyncInterval, spread
     ("agents", "expected"),
     [(1, 1), (128, 1), (129, 2), (256, 2), (257, 3), (512, 3), (1024, 4), (8192, 7)],
 )
-def test_every_doubling_stretches_the_comparisons(agents, expected):
-    """From 128 agents on."""
+def test_the_interval_grows_with_each_doubling_of_the_cluster(agents, expected):
+    """The growth begins at 128 agents."""
     assert expected == spread(agents)
 
 
 def test_comparisons_come_within_their_bounds():
-    """One interval at the least, and one more for each step of the spread."""
+    """The delay is at least one interval, plus a random part that grows with the cluster."""
     pace = SyncInterval(60.0, Random(1))
     few = [pace.next_full(100) for _ in range(1000)]
     many = [pace.next_full(1024) for _ in range(1000)]

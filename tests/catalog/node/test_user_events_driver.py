@@ -1,4 +1,4 @@
-"""User events through gossip, and where nodes are."""
+"""Tests of user events and network coordinates in a cluster."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ async def test_a_blocking_query_for_events_is_woken(agents):
 
 
 async def test_few_events_are_remembered_and_big_ones_refused(agents):
-    """The latest, in order."""
+    """The agent keeps the latest events in order."""
     agent = await agents.start("s1", server=True, bootstrap_expect=1)
     with trio.fail_after(PATIENCE):
         for number in range(EVENTS_MAX + 3):

@@ -244,8 +244,8 @@ EXAMPLES = [
 
 
 @pytest.mark.parametrize(("request_", "answer"), EXAMPLES)
-def test_requests_and_answers_arrive_as_they_left(request_, answer):
-    """Each by its own type."""
+def test_requests_and_answers_round_trip(request_, answer):
+    """Each is decoded by its own type."""
     assert request_ == loads(dumps(request_), type(request_))
     assert answer == loads(dumps(answer, request_.RESULT), request_.RESULT)
 
@@ -281,13 +281,13 @@ def test_few_requests_may_not_be_repeated():
     ],
 )
 def test_constructors_refuse_invalid_values(kind, arguments):
-    """Before anything is sent."""
+    """The error comes before anything is sent."""
     with pytest.raises((TypeError, ValueError)):
         kind(**arguments)
 
 
-def test_nonsense_from_the_wire_is_refused():
-    """A request of another type, or with a field too many, is none."""
+def test_malformed_requests_are_refused():
+    """A request with another type or an extra field is invalid."""
     with pytest.raises(ProtocolError):
         loads(dumps(Get("k")), Lookup)
 
@@ -305,7 +305,7 @@ def test_a_request_type_without_declared_permissions_cannot_be_added():
 
 
 def test_a_request_without_a_token_is_encoded_as_before_there_were_tokens():
-    """So log entries, and agents of earlier versions, know it."""
+    """Log entries and older agents thus remain compatible."""
     assert b"acl_token" not in dumps(Get("k"))
     assert b"acl_token" in dumps(Get("k", acl_token="secret"))
 

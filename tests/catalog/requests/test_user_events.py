@@ -12,7 +12,7 @@ from catalog.requests.user_events import Event, Events, FireEvent
 ID = "00000000-0000-0007-0000-000000000002"
 
 
-def test_an_event_arrives_as_it_left():
+def test_an_event_round_trips():
     """Gossip carries its name and clock outside the payload."""
     event = Event(ID, "deploy", b"\0", "n", "web", "blue", 7)
 
@@ -30,7 +30,7 @@ def test_an_event_arrives_as_it_left():
     ],
 )
 def test_constructors_refuse_invalid_values(nonsense):
-    """Patterns that are none, or too slow, included."""
+    """This includes invalid patterns and those that would be too slow."""
     with pytest.raises(ValueError, match=r"\w"):
         FireEvent(**nonsense)
 

@@ -1,4 +1,4 @@
-"""Calls between agents, and what strangers may send instead."""
+"""Tests of calls between agents, and of invalid input on their connections."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ async def greet(stream):
 
 
 async def test_many_calls_share_a_connection(handler, address):
-    """Answers come when they are ready, each to its caller; the flag travels."""
+    """Each answer reaches its caller when it is ready, and `no_forward` is transmitted."""
     async with open_connections(cluster="c", name="b") as connections:
         answers = {}
 
@@ -147,8 +147,8 @@ async def test_a_forwarded_answer_is_not_decoded(address, nursery):
             await connections.call(between, Get("new"), patience=10)
 
 
-async def test_errors_arrive_as_what_they_were(handler, address, caplog):
-    """Ours by class and text; a fault of the agent is logged there, and is an error here."""
+async def test_errors_keep_their_class_and_text(handler, address, caplog):
+    """An unexpected exception is logged at the agent, and the caller gets an error."""
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(NoLeader, match="nobody leads"):
             await connections.call(address, Keys(), patience=10)
@@ -177,7 +177,7 @@ async def test_a_caller_who_gives_up_stops_the_work(handler, address):
 
 
 async def test_an_agent_that_does_not_answer_is_given_up(handler, address):
-    """The fate of the request is unknown then; the next one tries a new connection."""
+    """The outcome of the request is unknown then; the next one tries a new connection."""
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(ConnectionLost):
             await connections.call(address, Get("slow"), patience=0.05)
@@ -349,7 +349,7 @@ async def test_waiting_requests_are_counted_separately(handler, address, monkeyp
 
 
 async def test_waiting_requests_are_bounded_over_all_connections(handler, nursery, monkeypatch):
-    """Else many connections could fill the memory."""
+    """Otherwise many connections could fill the memory."""
     monkeypatch.setattr(serving, "WAITING_TOTAL_MAX", 1)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     nursery.start_soon(Serving(cluster="c", name="a").run, listener, handler)

@@ -69,7 +69,7 @@ def dispatcher() -> Dispatcher:
     ],
 )
 async def test_a_request_goes_where_its_declaration_says(dispatcher, request_, answerer):
-    """To another data centre if it names one, else to the agent, its servers or the WAN pool."""
+    """It goes to the data centre that it names, or to the agent, its servers or the WAN pool."""
     assert answerer == await dispatcher.answer(request_)
 
 
@@ -97,7 +97,7 @@ async def test_a_request_from_another_data_centre_is_for_this_one(dispatcher):
 
 
 def test_few_requests_about_one_agent_can_be_forwarded():
-    """A new one stays at home until its declaration says otherwise."""
+    """A new request type is local unless its declaration says otherwise."""
     forwardable = {
         kind
         for kind in REQUESTS.values()

@@ -41,7 +41,7 @@ def test_errors_arrive_as_the_nearest_class(error, arrives):
     assert "x" == str(found)
 
 
-def test_a_fault_of_ours_has_no_code():
+def test_an_unexpected_exception_has_no_code():
     """It is logged where it happened instead."""
     with pytest.raises(LookupError, match="no code"):
         fault_of(RuntimeError("x"))

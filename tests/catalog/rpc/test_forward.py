@@ -1,4 +1,4 @@
-"""How requests find a server, with servers that are a script."""
+"""Tests of request forwarding, with scripted servers."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ A, B = ("a", 1), ("b", 1)
 
 
 class Script:
-    """A replica, or connections: gives the next answer of a list, the last one for ever."""
+    """A fake replica or connection pool that returns a list of answers and repeats the last."""
 
     def __init__(self, *answers) -> None:
         self.answers = list(answers)
@@ -78,7 +78,7 @@ def remote(connections, *candidates) -> Forwarder:
     [quorum.NotLeader(None), quorum.Overloaded("full"), quorum.Superseded("lost")],
     ids=["no leader", "overloaded", "superseded"],
 )
-async def test_what_is_safe_to_retry_is_retried(autojump_clock, error):
+async def test_retryable_errors_are_retried(autojump_clock, error):
     """The retries continue until one succeeds."""
     assert DONE == await local(Script(error, error, DONE)).ask(WRITE)
 
@@ -88,7 +88,7 @@ async def test_what_is_safe_to_retry_is_retried(autojump_clock, error):
     [(quorum.NotLeader(None), NoLeader), (quorum.Overloaded("full"), Busy)],
     ids=["no leader", "overloaded"],
 )
-async def test_a_request_is_held_for_so_long_and_no_longer(autojump_clock, error, becomes):
+async def test_retries_end_after_the_hold_time(autojump_clock, error, becomes):
     """The error then says that nothing was written."""
     begun = trio.current_time()
     with pytest.raises(becomes):
@@ -112,14 +112,14 @@ async def test_a_server_passes_writes_to_the_leader(autojump_clock):
     assert [(A, True)] * 3 == connections.asked
 
 
-async def test_a_leader_lost_on_the_way_leaves_the_fate_unknown(autojump_clock):
-    """It may have written."""
+async def test_a_lost_leader_leaves_the_outcome_unknown(autojump_clock):
+    """The leader may have written the command."""
     connections = Script(ConnectionLost("no answer"), DONE)
     with pytest.raises(Indeterminate):
         await local(Script(quorum.NotLeader("a")), connections).ask(WRITE)
 
 
-async def test_a_direct_request_is_not_forwarded(autojump_clock):
+async def test_a_no_forward_request_is_not_forwarded(autojump_clock):
     """Requests never travel in circles."""
     connections = Script(DONE)
     with pytest.raises(NotLeading):
@@ -130,7 +130,7 @@ async def test_a_direct_request_is_not_forwarded(autojump_clock):
 
 
 async def test_a_server_that_hangs_is_not_waited_for_for_ever(autojump_clock):
-    """A read fails cleanly then, a write's fate is unknown."""
+    """A read then fails cleanly, and the outcome of a write is unknown."""
 
     class Hanging(Script):
         async def answer(self, request):
@@ -152,7 +152,7 @@ async def test_before_the_bootstrap_the_error_gives_the_reason(autojump_clock):
 
 @pytest.mark.parametrize("request_", [READ, WRITE], ids=["read", "write"])
 async def test_a_server_without_data_asks_one_that_has_some(autojump_clock, request_):
-    """At once, and the next one if the first does not lead."""
+    """It forwards at once, and tries the next server if the first does not lead."""
     connections = Script(NotLeading("b leads"), DONE)
     route = local(None, connections, founded=[A, B])
     begun = trio.current_time()
@@ -171,7 +171,7 @@ async def test_a_stale_read_that_a_server_cannot_answer_goes_to_another(autojump
 
 
 async def test_an_error_without_a_leader_says_why_there_is_none(autojump_clock):
-    """In the words of the part that knows the voters."""
+    """The explanation comes from the component that knows the voters."""
     route = local(Script(quorum.NotLeader(None)))
     route.outage = lambda: "no leader for 9 s; voters: a, b; a does not respond"
 
@@ -194,7 +194,7 @@ async def test_a_client_stays_with_the_server_that_answers(autojump_clock):
     assert [first, *2 * [B if first == A else A]] == [who for who, _ in connections.asked[5:]]
 
 
-async def test_whom_to_ask_is_chosen_anew_after_a_while(autojump_clock):
+async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
     """Restarted servers get their share, and a user returns to its local agent."""
     connections, random = Script(DONE), Random(1)
     route = Forwarder(
@@ -232,15 +232,15 @@ async def test_a_request_for_another_server_is_forwarded_to_it(autojump_clock):
         await route.ask(ReadSnapshot("gone/0123", 0))
 
 
-async def test_a_client_repeats_what_does_no_harm_and_nothing_else(autojump_clock):
-    """After a lost connection."""
+async def test_a_client_retries_only_idempotent_requests(autojump_clock):
+    """The connection is lost after the request was sent."""
     assert None is await remote(Script(ConnectionLost("x"), None), A).ask(READ)
     with pytest.raises(Indeterminate):
         await remote(Script(ConnectionLost("x"), DONE), A).ask(WRITE)
 
 
 async def test_a_client_without_servers_says_so(autojump_clock):
-    """After it has tried for as long as it holds requests."""
+    """The error comes after the hold time."""
     with pytest.raises(NoServers, match="no server is known"):
         await remote(Script(DONE)).ask(READ)
     with pytest.raises(NoServers, match="gone"):

@@ -24,8 +24,8 @@ FRAMES = st.one_of(
 
 
 @given(st.lists(FRAMES), st.integers(1, 40))
-def test_frames_come_out_as_they_went_in(frames, size):
-    """However the stream is cut."""
+def test_frames_round_trip(frames, size):
+    """The stream may be split anywhere."""
     data = b"".join(map(encode, frames))
     reader = FrameReader(frame_bytes_max=1 << 20)
     found = [
@@ -66,7 +66,7 @@ def test_arbitrary_bytes_give_frames_or_one_error(data):
     ],
 )
 def test_no_field_is_coerced(array):
-    """Wrong types, too few fields, too many: refused."""
+    """Wrong types, missing fields and extra fields are refused."""
     with pytest.raises(ProtocolError):
         decode(cbor2.dumps(array))
 

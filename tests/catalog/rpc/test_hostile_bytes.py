@@ -57,7 +57,7 @@ async def test_an_agent_survives_hostile_bytes(agents, run_seed, monkeypatch):
                 for _ in range(10):
                     nursery.start_soon(hit, attack(random))
             await server.put("alive", b"yes")
-        while server.statistics().connections:  # noqa: ASYNC110 - nobody rings for this
+        while server.statistics().connections:  # noqa: ASYNC110 - there is no event for this
             await trio.sleep(0.02)
     entry = await server.get("alive")
 

@@ -66,7 +66,7 @@ async def test_connections_wait_for_a_protocol_that_is_not_ready(nursery):
 
 
 async def test_connections_that_are_not_accepted_are_closed(nursery, monkeypatch):
-    """Those of a protocol that does not become ready, and those for which there is no room."""
+    """This happens if their protocol does not become ready, or if its queue is full."""
     monkeypatch.setattr(listener_module, "WAITING_MAX", 2)
     monkeypatch.setattr(listener_module, "HOLD_SECONDS_MAX", 0.05)
     async with open_listener(("127.0.0.1", 0), MAGICS, later=[b"BBB1"]) as shared_listener:

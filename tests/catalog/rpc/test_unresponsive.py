@@ -30,7 +30,7 @@ async def pair(nursery):
 
 
 async def test_callers_end_in_time_if_nothing_is_read(pair, autojump_clock):
-    """Also those whose request does not fit into the buffer of the connection any more."""
+    """This includes callers whose request no longer fits into the connection's buffer."""
     connection, _ = pair
     errors = []
 

@@ -36,7 +36,7 @@ def members(voters, learners=""):
 
 
 def decided(before, seen, *, rules=RULES, size=3):
-    """What the leader `a` decides: the voters and the learners, or nothing."""
+    """Return the voters and learners that the leader `a` decides on, if anything changes."""
     decision = decide(before, seen, rules, leader="a", size=size)
     if decision is None:
         return None
@@ -53,7 +53,7 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
     ("voters", "learners", "seen", "after"),
     [
         ("abc", "", THREE, None),
-        # Servers that come.
+        # Servers that join.
         ("abc", "", {**THREE, "d": YOUNG}, ("abc", "d")),
         ("abc", "", {**THREE, "d": LOST}, None),
         ("abc", "", {**THREE, "d": LEFT}, None),
@@ -94,8 +94,8 @@ def test_nothing_is_decided_while_a_change_is_under_way():
     assert decide(joint, {**THREE, "d": YOUNG}, RULES, leader="a", size=3) is None
 
 
-def test_removal_of_the_lost_can_be_switched_off_and_bounded():
-    """Those that leave are removed all the same."""
+def test_removal_of_failed_servers_can_be_disabled_and_limited():
+    """Servers that leave are removed in any case."""
     four = {**THREE, "c": LOST, "d": WELL}
 
     assert decided(members("abcd"), four, rules=Rules(remove_lost=False)) is None
@@ -118,7 +118,7 @@ SEEN = st.sampled_from([WELL, YOUNG, ILL, LOST, REPLACED, LEFT, UNKNOWN])
 
 @settings(max_examples=100)
 @given(st.dictionaries(st.sampled_from("bcdefg"), SEEN), st.data())
-def test_whatever_is_seen_a_majority_that_was_healthy_stays_one(seen, data):
+def test_no_decision_loses_a_healthy_majority(seen, data):
     """Repeated decisions also reach a fixed point."""
     seen = {**dict.fromkeys("bcdefg", UNKNOWN), **seen, "a": WELL}
     voters = {"a", *data.draw(st.sets(st.sampled_from("bcdefg")))}

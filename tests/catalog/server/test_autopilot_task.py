@@ -55,7 +55,7 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
     assert ["s1", "s2", "s4"] == await voters_of(fourth)  # never below the number that founded it
 
 
-async def test_a_server_that_returns_without_data_is_not_well_until_it_votes(agents, eventually):
+async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(agents, eventually):
     """Before that the next restart would stop all writes."""
     rules = evolve(RULES, stable_seconds=3.0)
     servers = await agents.start_three(autopilot=rules)
@@ -112,8 +112,8 @@ async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventuall
     assert ["s1", "s2"] == await voters_of(again)
 
 
-async def test_a_server_without_its_disk_is_removed_then_let_in_anew(agents, eventually):
-    """Under its old name: what it had promised counts for nothing, and it votes again later."""
+async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, eventually):
+    """It keeps its name, its earlier votes do not count, and it becomes a voter again."""
     servers = await agents.start_three(autopilot=RULES)
     leader = await servers["s1"].wait_leader()
     lost = next(name for name in servers if name != leader)
@@ -139,7 +139,7 @@ async def test_a_server_without_its_disk_is_removed_then_let_in_anew(agents, eve
 
 
 async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually):
-    """Its successor leads before it is gone, and says so; come back, it votes again."""
+    """Its successor leads before it exits. If it returns, it becomes a voter again."""
     servers = await agents.start_three(autopilot=RULES)
     leader = await servers["s1"].wait_leader()
     rest = next(server for name, server in servers.items() if name != leader)

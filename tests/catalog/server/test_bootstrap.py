@@ -1,4 +1,4 @@
-"""Founding a cluster: one set of servers, or none."""
+"""Tests of the bootstrap, in which servers agree on one set of founders."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def fresh(*names: str) -> list[Founding]:
     return [Founding(Founder(name, f"nonce-{name}"), "c") for name in names]
 
 
-def test_three_servers_found_a_cluster_in_two_rounds():
+def test_three_servers_bootstrap_in_two_rounds():
     """First each locks on the set, then each sees that all have; the marks are equal."""
     servers = fresh("a", "b", "c")
     seen = [known(one) for one in servers]
@@ -47,7 +47,7 @@ def test_three_servers_found_a_cluster_in_two_rounds():
     assert 1 == len({one.cluster_id for one, _ in agreed})
 
 
-def test_a_single_server_founds_at_once():
+def test_a_single_server_bootstraps_at_once():
     """With `bootstrap_expect=1` it waits for no other server."""
     (alone,) = fresh("a")
 
@@ -57,7 +57,7 @@ def test_a_single_server_founds_at_once():
     assert waits is None
 
 
-def test_too_few_are_waited_for():
+def test_the_bootstrap_waits_for_missing_servers():
     """It says how many are missing, and that is no problem yet."""
     a, b, _ = fresh("a", "b", "c")
 
@@ -91,8 +91,8 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
     assert says in waits.text
 
 
-def test_a_founded_cluster_is_joined_not_doubled():
-    """Whatever number it expects; a cluster that is down is one all the same."""
+def test_an_existing_cluster_is_joined():
+    """This holds for any `bootstrap_expect`, and even if that cluster is down."""
     a, b, c, d = fresh("a", "b", "c", "d")
     founders = [a.me, b.me, c.me]
     one = known(evolve(a, founders=founders, agreed=True))
@@ -157,7 +157,7 @@ def test_one_witness_is_enough():
 
 
 def test_a_new_disk_is_another_server():
-    """Same name, other nonce: other digest, and no confirmation."""
+    """The same name with another nonce gives another digest, which confirms nothing."""
     servers = fresh("a", "b", "c")
     seen = [known(one) for one in servers]
     a, b, c = (advance(one, 3, seen)[0] for one in servers)
@@ -173,7 +173,7 @@ def test_a_new_disk_is_another_server():
 @settings(max_examples=100)
 @given(st.data())
 def test_no_two_agreed_sets_share_a_server(data):
-    """Whatever gossip shows to whom and when, restarts included: no server is in two clusters."""
+    """No order of gossip and restarts puts a server into two clusters."""
     names = "abcd"
     servers = {one.me.name: one for one in fresh(*names)}
     told = {name: known(one) for name, one in servers.items()}
@@ -222,6 +222,6 @@ def test_the_record_survives_the_disk():
     )
 )
 def test_a_damaged_record_is_refused(data):
-    """With one error, whatever is in it."""
+    """Any content raises the same error."""
     with pytest.raises(ProtocolError):
         Founding.from_bytes(data)

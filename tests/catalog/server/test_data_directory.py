@@ -29,7 +29,7 @@ async def test_a_nonce_is_drawn_once_and_kept(config):
         assert first.me != home.founding.me
 
 
-async def test_what_is_remembered_is_there_after_a_restart(config):
+async def test_the_bootstrap_state_survives_a_restart(config):
     """The saved state also decides where the log is kept."""
     async with open_data_directory(config) as home:
         founding = evolve(home.founding, founders=[home.founding.me], agreed=True)
@@ -49,7 +49,7 @@ async def test_what_is_remembered_is_there_after_a_restart(config):
     ],
     ids=["damaged", "missing"],
 )
-async def test_a_spoilt_directory_is_refused_and_left_alone(config, spoil, says):
+async def test_a_damaged_directory_is_refused_and_unchanged(config, spoil, says):
     """A server that begins anew in it would have forgotten its votes."""
     async with open_data_directory(config):
         (config.data_dir / "raft").mkdir()
@@ -61,8 +61,8 @@ async def test_a_spoilt_directory_is_refused_and_left_alone(config, spoil, says)
     assert before == sorted(config.data_dir.iterdir())
 
 
-async def test_an_empty_directory_needs_a_plan(config):
-    """Without data, it founds a cluster or joins one."""
+async def test_an_empty_directory_needs_bootstrap_or_join(config):
+    """A server without data must bootstrap a cluster or join one."""
     with pytest.raises(StartError, match="how many servers found the cluster"):
         async with open_data_directory(evolve(config, bootstrap_expect=0)):
             pass
@@ -72,8 +72,8 @@ async def test_an_empty_directory_needs_a_plan(config):
         assert "" == home.founding.digest
 
 
-async def test_a_place_that_is_no_directory_is_refused(config, tmp_path):
-    """With the reason that the system gives."""
+async def test_a_path_that_is_not_a_directory_is_refused(config, tmp_path):
+    """The error includes the operating system's reason."""
     (tmp_path / "deep").write_bytes(b"")
     with pytest.raises(StartError, match="cannot be used"):
         async with open_data_directory(config):

@@ -40,7 +40,7 @@ def replica(registry, write) -> SimpleNamespace:
 async def test_sessions_that_come_one_right_after_the_other_all_expire(
     registry, replica, write, nursery, autojump_clock
 ):
-    """Also one that is created while the leader still collects what is new."""
+    """This includes a session that is created while the leader scans for new ones."""
     nursery.start_soon(Expiry(replica).run)
     await trio.sleep(1)
     write(registry, RegisterNode(Node("n", "h")))

@@ -46,7 +46,7 @@ def test_an_expired_session_is_not_renewed():
     assert not clock.renew("s", now=20.0)
 
 
-def test_an_expired_session_that_is_still_there_is_named_again():
+def test_an_expired_session_is_reported_until_it_is_gone():
     """Its end may not have been committed; once it is gone, nothing is left."""
     clock = SessionClock()
     clock.follow([session()], now=0.0)
@@ -75,7 +75,7 @@ def test_sessions_without_a_ttl_never_expire():
     st.lists(st.tuples(st.sampled_from("abc"), st.floats(0.0, 4.0)), max_size=30),
 )
 def test_none_expires_early_or_late(ttls: dict[str, int], renewals: list[tuple[str, float]]):
-    """Whatever is renewed when, a session is named exactly two TTLs after its last renewal."""
+    """A session expires exactly two TTLs after its last renewal."""
     clock = SessionClock()
     clock.follow([session(name, ttl) for name, ttl in ttls.items()], now=0.0)
     due = {name: 2.0 * ttl for name, ttl in ttls.items()}

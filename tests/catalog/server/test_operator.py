@@ -63,7 +63,7 @@ async def test_a_session_without_ttl_lasts(agents):
 
 
 async def test_a_snapshot_is_restored_on_all_servers_and_seen_by_all_who_watch(agents, eventually):
-    """Saved at a client agent, in pieces; restored in another cluster, whose log is shorter."""
+    """A client agent saves it in chunks. It is restored in a cluster with a shorter log."""
     first = await agents.start("a", server=True, bootstrap_expect=1)
     big = bytes(300_000)
     for number in range(5):

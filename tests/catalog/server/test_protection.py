@@ -50,12 +50,12 @@ class Cluster:
 
 @pytest.fixture
 def cluster(registry, write) -> Cluster:
-    """All is well."""
+    """A cluster in which all nodes are healthy."""
     return Cluster(registry, write)
 
 
 def test_few_failures_are_evicted_as_always(cluster):
-    """Up to the share within one window, and any number slowly."""
+    """Failures are evicted up to the configured share in each window."""
     cluster.fail("n0", "n1", "n2")
     assert 7 == cluster.in_use
     for name in NAMES[3:8]:
@@ -64,8 +64,8 @@ def test_few_failures_are_evicted_as_always(cluster):
     assert not cluster.guard.frozen
 
 
-def test_many_at_once_stay_in_use_and_the_answers_say_so(cluster):
-    """Those of the pass in which it is too much, and all after it."""
+def test_a_mass_failure_keeps_instances_in_use(cluster):
+    """Evictions stop with the pass that exceeds the share, and results report that."""
     cluster.fail("n0", "n1")
     cluster.fail("n2", "n3", "n4")
     cluster.fail("n5", seconds=1000)
@@ -117,7 +117,7 @@ def test_left_nodes_are_removed_and_reaped_nodes_stay(cluster):
 
 
 def test_a_new_leader_goes_on_with_the_freeze(cluster):
-    """It finds what was kept, and takes old failures for no incident."""
+    """It finds the kept nodes, and does not count old failures as an incident."""
     cluster.fail(*NAMES[:3])
     cluster.fail(*NAMES[3:8], seconds=100)
     assert 7 == cluster.in_use
@@ -134,7 +134,7 @@ def test_a_new_leader_goes_on_with_the_freeze(cluster):
 
 
 def test_one_node_is_no_incident(cluster, write):
-    """Even if most of what there is runs on it."""
+    """This holds even if most instances run on that node."""
     for number in range(50):
         write(cluster.registry, RegisterService("n0", Service("web", f"w{number}")))
     cluster.fail("n0")
@@ -163,7 +163,7 @@ STEPS = st.lists(
 
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=STEPS)
-def test_whatever_happens_the_kept_are_failed_and_only_while_frozen(write, steps):
+def test_only_failed_nodes_are_kept_and_only_while_frozen(write, steps):
     """A second pass at the same time writes nothing."""
     cluster = Cluster(Registry(), write)
     for name, health, seconds in steps:

@@ -1,4 +1,4 @@
-"""Gossip into catalog: Consul's rules, one by one, and as a fixed point."""
+"""Tests of reconciling the catalog with gossip, by Consul's rules."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def with_health(health: MemberHealth, member: MemberView = MEMBER) -> MemberView
 
 
 def test_a_new_member_is_registered_and_passing(registry: Registry) -> None:
-    """Alive and unknown: a node, with its health."""
+    """An unknown live member is registered as a node with a passing health check."""
     expected = (RegisterNode(Node("n1", "10.0.0.2", {"zone": "a"})), PASSING)
 
     assert expected == do(registry, MEMBER)
@@ -63,7 +63,7 @@ def test_nothing_is_written_when_nothing_changed(settled: Registry) -> None:
 
 
 def test_a_changed_member_is_described_anew(settled: Registry) -> None:
-    """A member with another address is registered again; its health needs no word."""
+    """A member with another address is registered again; its health is not rewritten."""
     moved = MemberView("n1", "10.0.0.9")
 
     assert (RegisterNode(moved.node),) == do(settled, LEADER, moved)
@@ -72,7 +72,7 @@ def test_a_changed_member_is_described_anew(settled: Registry) -> None:
 def test_a_failed_member_turns_critical_and_keeps_its_services(
     settled: Registry, write: Write
 ) -> None:
-    """Failed: critical, once; the services stay, and pass no lookup until it is back."""
+    """It is marked critical once. Its services stay, but are unhealthy until it returns."""
     failed = with_health(MemberHealth.FAILED)
     operations = do(settled, LEADER, failed)
     assert operations == (CRITICAL,)
@@ -84,13 +84,13 @@ def test_a_failed_member_turns_critical_and_keeps_its_services(
     assert do(settled, LEADER, MEMBER) == (PASSING,)
 
 
-def test_a_failed_stranger_is_not_registered(registry: Registry) -> None:
-    """A member that the catalog never met is not entered just to be called dead."""
+def test_an_unknown_failed_member_is_not_registered(registry: Registry) -> None:
+    """The catalog does not add a node only to mark it as failed."""
     assert do(registry, with_health(MemberHealth.FAILED)) == ()
 
 
 def test_a_member_that_left_goes_with_its_services(settled: Registry, write: Write) -> None:
-    """Left: deregistered, once, with all that it ran."""
+    """The node is deregistered once, together with its services."""
     left = with_health(MemberHealth.LEFT)
     operations = do(settled, LEADER, left)
     assert (DeregisterNode("n1"),) == operations
@@ -106,7 +106,7 @@ def test_a_reaped_member_goes(settled: Registry) -> None:
 
 
 def test_a_node_from_outside_is_left_alone(settled: Registry, write: Write) -> None:
-    """A node without gossip health was never gossip's."""
+    """Gossip does not manage a node that has no `serfHealth` check."""
     write(settled, RegisterNode(Node("router", "10.0.0.254")))
 
     assert do(settled, LEADER, MEMBER) == ()
@@ -156,7 +156,7 @@ def test_a_server_is_an_instance_of_the_service_of_servers(
     )
 )
 def test_reconciling_is_done_in_one_pass(views: list[dict[str, tuple[str, MemberHealth]]]) -> None:
-    """After the commands are applied the same gossip asks for nothing, and all is as it says."""
+    """After its commands are applied, the catalog matches gossip and needs no further writes."""
     registry = Registry()
     for view in views:
         members = {

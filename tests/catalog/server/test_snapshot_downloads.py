@@ -1,4 +1,4 @@
-"""Snapshots held ready."""
+"""Tests of the snapshots that a server keeps for download."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from catalog.server.snapshot_downloads import KEPT_SECONDS, SnapshotDownloads
 DATA = bytes(range(256)) * (2 * SNAPSHOT_CHUNK_BYTES // 256) + b"rest"
 
 
-async def test_pieces_make_the_whole():
+async def test_the_chunks_form_the_snapshot():
     """Reading the last chunk releases the snapshot."""
     shelf = SnapshotDownloads("s1")
     mark = shelf.put(DATA, 7)
@@ -29,7 +29,7 @@ async def test_pieces_make_the_whole():
         shelf.read(mark.token, 0)
 
 
-async def test_few_are_held_and_not_for_long(autojump_clock):
+async def test_snapshots_are_limited_in_number_and_age(autojump_clock):
     """A snapshot that is not downloaded is dropped after a minute."""
     shelf = SnapshotDownloads("s1")
     first = shelf.put(DATA, 1)
@@ -44,7 +44,7 @@ async def test_few_are_held_and_not_for_long(autojump_clock):
 
 
 @pytest.mark.parametrize("offset", [-1, len(DATA) + 1])
-async def test_nothing_is_read_beyond(offset):
+async def test_reads_beyond_the_end_are_refused(offset):
     """Offsets outside the snapshot are refused."""
     shelf = SnapshotDownloads("s1")
     mark = shelf.put(DATA, 7)

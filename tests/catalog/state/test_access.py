@@ -60,7 +60,7 @@ def test_the_first_state_has_built_in_policies_and_the_anonymous_token(table):
 
 
 def test_links_by_name_become_links_by_id(change, table):
-    """So a policy or role can be renamed later."""
+    """A policy or role can thus be renamed later."""
     assert change(SetPolicy(POLICY), SetRole(ROLE), SetToken(TOKEN)) is None
 
     (token,) = table.tokens(TOKEN.accessor)
@@ -76,7 +76,7 @@ def test_a_link_to_an_unknown_policy_or_role_is_refused(change, table):
 
 
 def test_a_token_has_the_policies_of_its_roles_and_identities(change, table):
-    """Each of them once, and only those that are valid in the data centre."""
+    """Each policy counts once, and only if it is valid in the data centre."""
     there = Policy(uuid(5), "there", "", datacenters=["dc2"])
     identities = [Identity("service", "web"), Identity("node", "n", ("dc2",))]
     token = evolve(TOKEN, policies=["ops", "there"], identities=identities)
@@ -91,7 +91,7 @@ def test_a_token_has_the_policies_of_its_roles_and_identities(change, table):
 
 
 def test_a_deleted_policy_is_taken_from_its_tokens(change, table):
-    """Also from those that have it through a role."""
+    """This includes tokens that have it through a role."""
     change(SetPolicy(POLICY), SetRole(ROLE), SetToken(TOKEN), DeletePolicy(POLICY.id))
     assert () == table.resolve(table.by_secret("secret"), "dc1").policies
 
@@ -109,7 +109,7 @@ def test_names_and_secrets_are_unique(change):
 
 @pytest.mark.parametrize("changed", [{"secret": "other"}, {"expires": 5.0}, {"local": True}])
 def test_secret_expiry_and_locality_of_a_token_never_change(change, table, changed):
-    """As in Consul."""
+    """Consul has the same rule."""
     token = Token(uuid(3), "secret")
     change(SetToken(token))
 
@@ -118,7 +118,7 @@ def test_secret_expiry_and_locality_of_a_token_never_change(change, table, chang
 
 
 def test_a_new_token_does_not_replace_another_one(change):
-    """`cas=0` is for new ones; an index is for the one that was read."""
+    """`cas=0` creates a token, and any other index replaces the token with that index."""
     change(SetToken(Token(uuid(3), "secret")))
 
     assert Refusal.CONFLICT is change(SetToken(Token(uuid(3), "secret"), cas=0))
@@ -162,7 +162,7 @@ def test_the_first_token_is_created_once_and_again_after_a_reset(registry, write
     assert len(registry.tables.access.tokens()) == 3
 
 
-def test_snapshots_have_all_of_it(change, registry):
+def test_snapshots_contain_the_access_state(change, registry):
     """A replica that is restored decides as the others do."""
     change(SetPolicy(POLICY), SetRole(ROLE), SetToken(TOKEN), BootstrapAccess(Token(uuid(8), "x")))
     other = Registry()
@@ -173,7 +173,7 @@ def test_snapshots_have_all_of_it(change, registry):
 
 
 def test_readers_are_notified_of_changes(write):
-    """Those of tokens and policies, and requests whose token may have ended."""
+    """This includes readers of tokens and policies, and requests whose token may be gone."""
     registry, calls = RestorableRegistry(), []
     registry.attach(("access", ""), lambda: calls.append(1))
     write(registry, SetToken(Token(uuid(3), "secret")), DeleteToken(uuid(9)))

@@ -26,7 +26,7 @@ def test_rules_are_changed_by_compare_and_set(registry: Registry, write: Write) 
 
 
 def test_rules_are_part_of_the_snapshot(registry: Registry, write: Write) -> None:
-    """With their indexes."""
+    """The snapshot includes their indexes."""
     write(registry, SetRules(Rules(voters_min=5)))
     again = Registry()
     again.restore(registry.to_bytes())

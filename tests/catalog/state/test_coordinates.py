@@ -1,4 +1,4 @@
-"""Coordinates: what comes near, what is unknown, and what is forgotten."""
+"""Tests of network coordinates in the catalog."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ A = Coordinate("a", (0.0, 0.0), height=0.0)
 B = Coordinate("b", (0.003, 0.004), height=0.001, adjustment=0.002)
 
 
-def test_distance_is_the_way_with_heights_and_adjustments() -> None:
-    """In seconds; never negative, to itself nothing, across segments unknown."""
+def test_distance_includes_heights_and_adjustments() -> None:
+    """It is never negative, zero to the node itself, and unknown across segments."""
     assert pytest.approx(0.005 + 0.001 + 0.002) == A.distance(B)
     assert A.distance(Coordinate("c", (0.01, 0.0), adjustment=-9.0, height=0.0)) == 0.01
     assert B.distance(B) == 0.0
@@ -23,7 +23,7 @@ def test_distance_is_the_way_with_heights_and_adjustments() -> None:
 
 
 def test_the_nearest_come_first() -> None:
-    """Those of unknown place keep their order, at the end."""
+    """Nodes without a coordinate come last, and keep their order."""
     table = CoordinateTable()
     for one in (A, B):
         table.set(one)

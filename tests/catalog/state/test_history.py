@@ -55,7 +55,7 @@ def test_before_the_floor_nothing_is_known() -> None:
 def test_the_history_is_complete(
     steps: list[tuple[int, str]], changes_max: int, after: int
 ) -> None:
-    """Either all changes after an index, or None; several may share one entry's index."""
+    """The result has all changes after an index, or is None. Changes may share an index."""
     history, log, index = History(changes_max=changes_max), [], 1
     for step, name in steps:
         index += step

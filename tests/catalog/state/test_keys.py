@@ -134,7 +134,7 @@ def test_prefixes_agree_with_startswith(keys: set[str], prefix: str) -> None:
 
 
 def test_tombstones_are_swept_by_the_clock_of_the_log(table: KeyTable) -> None:
-    """After a quarter of an hour a deletion is a lower bound of all indexes, and no more."""
+    """After 15 minutes a tombstone is dropped, and remains only as a lower bound of indexes."""
     table.delete(DeleteKey("a"))
     table.commit(3, 1000)
     table.commit(4, 1000 + TOMBSTONE_MS - 1)
@@ -173,7 +173,7 @@ def test_a_key_that_came_back_has_no_tombstone(table: KeyTable) -> None:
     assert table.image().tombstones == (("a/b", Tombstone(4, 0, 0)), ("a", Tombstone(6, 0, 0)))
 
 
-def test_what_came_and_went_in_one_entry_leaves_no_tombstone(table: KeyTable) -> None:
+def test_a_key_created_and_deleted_in_one_entry_leaves_no_tombstone(table: KeyTable) -> None:
     """No reader has seen the key, but it counts as touched."""
     table.put(PutKey("new", b""), 3)
     table.delete(DeleteKey("new"))
@@ -182,8 +182,8 @@ def test_what_came_and_went_in_one_entry_leaves_no_tombstone(table: KeyTable) ->
     assert table.image().tombstones == ()
 
 
-def test_what_came_and_went_again_leaves_the_older_tombstone(table: KeyTable) -> None:
-    """Else the index of an absent key would go back, and subscribers miss its deletion."""
+def test_a_key_recreated_and_deleted_in_one_entry_keeps_its_tombstone(table: KeyTable) -> None:
+    """Otherwise the index of an absent key would go back, and subscribers miss its deletion."""
     table.delete(DeleteKey("a"))
     table.commit(3, 0)
     table.put(PutKey("a", b"x"), 4)
@@ -211,7 +211,7 @@ def test_lock_indexes_never_come_twice() -> None:
 
 @pytest.mark.parametrize("count", [3, 100])
 def test_a_rollback_restores_the_table(count: int) -> None:
-    """Few keys or many: order, holders and values are as before."""
+    """Order, holders and values are restored, for few keys and for many."""
     table = KeyTable()
     for number in range(count):
         table.write(f"k{number}", b"", 0, 1, session="s", lock_index=1)

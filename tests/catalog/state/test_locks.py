@@ -67,7 +67,7 @@ def test_a_lock_has_one_holder(held: Registry, write: Write) -> None:
 
 
 def test_a_released_lock_is_free_at_once(held: Registry, write: Write) -> None:
-    """No lock-delay: its holder knows that it let go. The next holder's token is higher."""
+    """There is no lock-delay after a release. The next holder's token is higher."""
     assert Refusal.NOT_HOLDER is refusal(write, held, Release("lock", b"", "b"))
     assert refusal(write, held, Release("lock", b"done", "a")) is None
     assert (b"done", "") == (held.get("lock").value, held.get("lock").session)
@@ -120,7 +120,7 @@ def test_without_a_delay_the_lock_is_free_at_once(held: Registry, write: Write) 
 
 
 def test_a_session_may_take_its_keys_along(held: Registry, write: Write) -> None:
-    """With `DELETE` they go with it, for as long as the delay; tokens go on counting."""
+    """With `DELETE` its keys are deleted. The lock-delay applies, and tokens keep growing."""
     write(held, CreateSession(Session("d", "n2", behaviour=Behaviour.DELETE, lock_delay=1)))
     write(held, Acquire("mine", b"", "d"), DestroySession("d"), stamp=2000)
     assert held.get("mine") is None
@@ -139,8 +139,8 @@ def test_a_session_may_take_its_keys_along(held: Registry, write: Write) -> None
         DeregisterCheck("n1", "serfHealth"),
     ],
 )
-def test_a_session_ends_with_what_it_stands_on(held: Registry, write: Write, end: object) -> None:
-    """Destroyed, its node gone, or a check of it critical or gone: its locks are free."""
+def test_a_session_ends_with_its_node_or_checks(held: Registry, write: Write, end: object) -> None:
+    """Its locks are freed if it is destroyed, its node is gone, or a check is critical or gone."""
     write(held, end)
 
     assert held.session("a") is None
@@ -156,7 +156,7 @@ def test_a_warning_ends_no_session(held: Registry, write: Write) -> None:
 
 
 def test_a_session_needs_its_node_and_its_checks(held: Registry, write: Write) -> None:
-    """All of them known, and none critical; its id must be new."""
+    """They must exist and not be critical, and the session's ID must be new."""
     write(held, RegisterCheck("n1", CheckState("bad", Status.CRITICAL)))
     for session, expected in (
         (Session("x", "n9"), Refusal.UNKNOWN_NODE),

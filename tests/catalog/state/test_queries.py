@@ -26,7 +26,7 @@ Write = Callable[..., list[Applied]]
 
 
 def query(name: str, id: str = "", template: Template | None = None, **service) -> SetQuery:
-    """Return the command that keeps a query."""
+    """Return the command that stores a query."""
     wanted = QueryService(**{"service": "web", **service})
     return SetQuery(PreparedQuery(id or f"id-{name}", wanted, name, template=template))
 
@@ -70,7 +70,7 @@ def nodes(registry: Registry, name: str, **asked: Any) -> list[str] | None:
     ],
 )
 def test_a_query_gives_what_it_asks_for(full: Registry, write: Write, service, expected) -> None:
-    """Critical instances never; the nearest first if it says near whom."""
+    """It omits critical instances, and sorts by distance if `near` is set."""
     write(full, query("q", **service))
 
     assert expected == nodes(full, "q") == nodes(full, "id-q")
@@ -83,8 +83,8 @@ def test_a_request_can_override_near(full: Registry, write: Write) -> None:
     assert nodes(full, "q", near="n2") == ["n1", "n0"]
 
 
-def test_near_may_mean_the_agent_asked_or_who_asks(full: Registry, write: Write) -> None:
-    """In the query or in the question; of a stranger's address nothing follows."""
+def test_near_may_mean_the_agent_or_the_client(full: Registry, write: Write) -> None:
+    """The query or the request may set it. An unknown client address has no effect."""
     write(full, query("q", near="_agent"), query("r", near="_ip"))
 
     assert nodes(full, "q", agent="n2") == ["n1", "n0"] == nodes(full, "r", address="10.0.0.2")
@@ -104,7 +104,7 @@ def test_a_query_runs_without_being_stored(full: Registry) -> None:
 
 
 def test_a_query_is_explained_as_it_was_written(full: Registry, write: Write) -> None:
-    """With its template filled in."""
+    """The explanation has the template filled in."""
     write(full, query("geo-", template=Template(), service="${name.suffix}", near="_agent"))
 
     explained = full.find(ExplainQuery("geo-web"))[0]
@@ -125,7 +125,7 @@ def test_a_name_belongs_to_one_query(full: Registry, write: Write) -> None:
     assert nodes(full, "r") == ["n0", "n1"]
 
 
-def test_saying_it_again_changes_nothing(full: Registry, write: Write) -> None:
+def test_an_identical_write_changes_nothing(full: Registry, write: Write) -> None:
     """The index stays, and no reader is woken."""
     write(full, query("q"))
     _, index, _ = full.find(Queries())
@@ -136,8 +136,8 @@ def test_saying_it_again_changes_nothing(full: Registry, write: Write) -> None:
     assert not full.drain()
 
 
-def test_a_template_answers_to_what_begins_with_its_name(full: Registry, write: Write) -> None:
-    """The longest name wins; a query of the very name comes first."""
+def test_a_template_matches_names_with_its_prefix(full: Registry, write: Write) -> None:
+    """The longest prefix wins, and an exact name takes precedence."""
     write(
         full,
         query("", id="all", template=Template(), service="${name.full}"),
@@ -153,7 +153,7 @@ def test_a_template_answers_to_what_begins_with_its_name(full: Registry, write: 
 
 
 def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
-    """By a regular expression, whose groups it uses."""
+    """It uses the groups of a regular expression."""
     regexp = Template(regexp="^(.+)-of-(.+)$")
     write(full, query("", id="t", template=regexp, service="${match(2)}", tags=["${match(1)}"]))
 
@@ -161,9 +161,7 @@ def test_a_template_may_take_a_name_apart(full: Registry, write: Write) -> None:
     assert nodes(full, "nothing-like-it") == []
 
 
-def test_a_template_that_makes_nonsense_of_a_name_has_no_answer(
-    full: Registry, write: Write
-) -> None:
+def test_a_template_that_yields_an_invalid_name_has_no_result(full: Registry, write: Write) -> None:
     """The filled-in text is too long for a service's name."""
     write(full, query("", id="t", template=Template(), service="${name.full}${name.full}"))
 

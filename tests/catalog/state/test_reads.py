@@ -74,7 +74,7 @@ def full(registry: Registry, write: Write) -> Registry:
     ],
     ids=repr,
 )
-def test_a_question_finds_a_value_an_index_and_topics(full, read, expected, index, topics) -> None:
+def test_a_read_returns_a_value_an_index_and_topics(full, read, expected, index, topics) -> None:
     """An absent value has an index too."""
     assert (expected, index, tuple(topics)) == full.find(read)
 
@@ -90,8 +90,8 @@ def test_a_question_finds_a_value_an_index_and_topics(full, read, expected, inde
         (Lookup("web", healthy=False, node_meta=EAST), ["n1"]),
     ],
 )
-def test_a_lookup_chooses(full: Registry, read: Lookup, expected: list[str]) -> None:
-    """By health, tag, place and the node's metadata; what drains is not healthy."""
+def test_a_lookup_selects_instances(full: Registry, read: Lookup, expected: list[str]) -> None:
+    """It uses health, tag, distance and node metadata. A draining instance is not healthy."""
     assert expected == [one.node.name for one in full.find(read)[0].instances]
 
 

@@ -32,7 +32,7 @@ UP = (RegisterNode(NODE), RegisterService("n1", WEB), SetCheck("n1", "c", Status
 
 
 def test_every_command_is_answered_with_its_index(registry: Registry, write: Write) -> None:
-    """One answer per entry, in order, each naming the index at which a read sees it."""
+    """Each entry gets one answer, with the index at which reads see its effect."""
     assert [Applied(1), Applied(2), Applied(3)] == write(registry, *UP)
     assert registry.applied == 3
 
@@ -68,7 +68,7 @@ def test_a_batch_names_the_part_that_was_refused(registry: Registry, write: Writ
 
 
 def test_lookup_leaves_out_what_does_not_pass(registry: Registry, write: Write) -> None:
-    """By default a lookup gives whom to talk to; all instances are given on request."""
+    """By default a lookup returns healthy instances, and on request all of them."""
     write(registry, *UP)
     assert len(registry.lookup("web").instances) == 1
     assert len(registry.lookup("web", tag="blue").instances) == 1
@@ -81,7 +81,7 @@ def test_lookup_leaves_out_what_does_not_pass(registry: Registry, write: Write) 
 
 
 def test_removals_are_applied(registry: Registry, write: Write) -> None:
-    """Services, nodes and keys go as they came."""
+    """Services, nodes and keys can be removed."""
     write(registry, *UP, PutKey("k", b""))
     write(registry, DeregisterService("n1", "web"), DeleteKey("k"), DeregisterNode("n1"))
 
@@ -155,7 +155,7 @@ def test_a_damaged_snapshot_changes_nothing(registry: Registry, write: Write) ->
     assert before == registry.to_bytes()
 
 
-def test_a_restore_wakes_everybody_and_starts_the_past_anew(
+def test_a_restore_wakes_all_readers_and_resets_the_history(
     registry: Registry, write: Write
 ) -> None:
     """Subscribers from before the snapshot get a view; those of quiet services need none."""

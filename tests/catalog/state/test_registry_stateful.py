@@ -180,7 +180,7 @@ pauses = st.sampled_from((0, 0, 1, 500, 1000, 60_000, 15 * 60_000))
 
 
 def copied(value: Any) -> Any:
-    """Return a copy of dicts and lists, and what else is in them as it is."""
+    """Copy nested dicts and lists, but not the other values in them."""
     if isinstance(value, dict):
         return {key: copied(one) for key, one in value.items()}
     return [copied(one) for one in value] if isinstance(value, list) else value
@@ -221,7 +221,7 @@ class Model:
         return done
 
     def catalog(self, step: Any) -> bool | None:
-        """Do what concerns nodes, services and checks; `None`: it does not."""
+        """Apply a step on nodes, services or checks; return `None` for any other step."""
         match step:
             case RegisterNode(node):
                 self.nodes.setdefault(node.name, [node, {}])[0] = node
@@ -294,7 +294,7 @@ class Model:
         return True
 
     def kv(self, step: Any, index: int, stamp: int) -> bool:
-        """Do what concerns keys, sessions and queries."""
+        """Apply a step on keys, sessions or queries."""
         match step:
             case CreateSession(session):
                 if session.id in self.sessions or not self.stands(session):
@@ -322,7 +322,7 @@ class Model:
         return True
 
     def key(self, step: Any, index: int, stamp: int) -> bool:
-        """Do what concerns one key, or a prefix."""
+        """Apply a step on one key or a prefix."""
         old = self.keys.get(step.key)
         holder = "" if old is None else old["session"]
         match step:
@@ -357,7 +357,7 @@ class Model:
             self.keys[key] = {**new, "modified": index}
 
     def stands(self, session: Session) -> bool:
-        """Whether a session's node and checks are there, and no check is critical."""
+        """Return whether a session's node and checks exist, and no check is critical."""
         homes = [self.checks_with(session.node, check_id) for check_id in session.checks]
         return session.node in self.nodes and all(
             home is not None and home[check_id][0] is not Status.CRITICAL
@@ -418,7 +418,7 @@ class RegistryMachine(RuleBasedStateMachine):
 
     @initialize()
     def start(self) -> None:
-        """Begin with two nodes that are well."""
+        """Begin with two healthy nodes."""
         self.model = Model()
         self.replicas = [Registry(changes_max=size) for size in (2, 6, 1000)]
         self.caches = {name: Cache(name) for name in NAMES}
@@ -482,7 +482,7 @@ class RegistryMachine(RuleBasedStateMachine):
     def check_indexes(
         self, index: int, before: list[tuple[Any, int, Any]], swept: int, *, exact: bool
     ) -> None:
-        """Check that an index moves, and readers are woken, when there is news, and then only.
+        """Check that an index moves, and readers are woken, exactly when a result changes.
 
         A command with several steps may change a value and change it back, which counts as a
         change. `exact` allows for that.
@@ -578,7 +578,7 @@ class RegistryMachine(RuleBasedStateMachine):
     def locks_are_fenced(self) -> None:
         """A held key has a living holder, and a lock index above those of all holders before.
 
-        It may skip some: where deleted keys are forgotten, the highest of theirs goes for all.
+        The index may skip values, because swept tombstones leave only their highest index.
         """
         for one in self.replicas[0].find(Items(""))[0]:
             if one.session:

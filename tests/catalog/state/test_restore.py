@@ -124,7 +124,7 @@ def test_a_snapshot_of_a_restored_registry_is_its_own(old, new):
     assert new.to_bytes() == copy.to_bytes()
 
 
-def test_tokens_of_before_are_no_newer_than_those_after(old, new):
+def test_fencing_tokens_keep_growing_after_a_restore(old, new):
     """The next holder's token fences off the holder from before the restore."""
     written(new, CreateSession(session("t")), CreateSession(session("u")))
     for _ in range(3):
@@ -143,7 +143,7 @@ def test_tokens_of_before_are_no_newer_than_those_after(old, new):
     assert new.get("gone").lock_index > 3
 
 
-def test_the_clock_goes_on_and_delays_keep_their_rest(old, new):
+def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
     """The clocks of two logs have nothing to do with each other."""
     written(old, CreateSession(Session("d", "n1", node_checks=(), lock_delay=5.0)), stamp=90_000)
     written(old, Acquire("slow", b"", session="d"), DestroySession("d"), stamp=90_000)
@@ -158,7 +158,7 @@ def test_the_clock_goes_on_and_delays_keep_their_rest(old, new):
 
 
 def spoilt(chunks):
-    """Ways in which pieces may not make a snapshot."""
+    """Return invalid variants of a snapshot's chunks."""
     first, *middle, last = chunks
     return {
         "none first": [*middle, last],
@@ -183,7 +183,7 @@ def test_invalid_chunks_change_nothing(old, new, how):
     assert written(new, *chunks)[-1].ok
 
 
-def test_too_much_is_refused(old, new, monkeypatch):
+def test_an_oversized_snapshot_is_refused(old, new, monkeypatch):
     """The collected chunks have a size limit, and are dropped beyond it."""
     monkeypatch.setattr(restoring, "RESTORE_BYTES_MAX", 150)
     answers = written(new, *pieces(old.to_bytes())[:3])
@@ -197,7 +197,7 @@ def test_too_much_is_refused(old, new, monkeypatch):
 @settings(max_examples=50, deadline=None)
 @given(st.data())
 def test_replicas_are_equal_however_the_log_is_cut(data):
-    """Runs of any length, restarts from snapshots in the middle, other commands in between."""
+    """The test varies run lengths, restarts from snapshots, and interleaves other commands."""
     source = RestorableRegistry()
     written(
         source, RegisterNode(NODE), PutKey("a", b"x" * 200), RegisterService("n1", Service("w"))
@@ -241,7 +241,7 @@ async def test_a_restore_wakes_all_readers(old, new):
 
 
 def test_a_damaged_snapshot_is_refused(new):
-    """As every registry does."""
+    """The registry's usual validation applies."""
     with pytest.raises(ProtocolError):
         new.restore(b"x")
 

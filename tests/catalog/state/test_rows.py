@@ -1,4 +1,4 @@
-"""Rows that can be taken back, and indexes of what is gone."""
+"""Tests of row rollback, and of the indexes of deleted rows."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from catalog.state.rows import Indexes, Rows
     st.dictionaries(st.sampled_from("abc"), st.integers()),
     st.lists(st.tuples(st.sampled_from("abc"), st.none() | st.integers())),
 )
-def test_whatever_an_entry_did_is_taken_back(rows, changes) -> None:
-    """Set, deleted and set again: afterwards all is as before the entry, or as after it."""
+def test_a_rollback_undoes_a_whole_entry(rows, changes) -> None:
+    """After any writes and deletions, the rows are either all old or all new."""
     table: Rows[str, int] = Rows(dict(rows))
     expected = dict(rows)
 
@@ -39,7 +39,7 @@ def test_whatever_an_entry_did_is_taken_back(rows, changes) -> None:
     assert not table.touched
 
 
-def test_what_is_gone_has_the_index_of_the_last_end() -> None:
+def test_deleted_rows_have_the_index_of_the_last_deletion() -> None:
     """All removed names share that index; existing names have their own."""
     indexes = Indexes()
     indexes.move("a", 3)

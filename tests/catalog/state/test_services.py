@@ -177,7 +177,7 @@ def test_a_node_takes_its_services_with_it(table: ServiceTable) -> None:
     assert table.node_names() == ["n2"]
 
 
-def test_saying_it_again_changes_nothing(table: ServiceTable) -> None:
+def test_an_identical_write_changes_nothing(table: ServiceTable) -> None:
     """Writing an unchanged value moves no index and wakes no reader."""
     table.set_node_health("n1", FINE.status, "", 4)
     table.commit(4)
@@ -249,7 +249,7 @@ def test_an_entry_makes_one_change_of_an_instance(table: ServiceTable) -> None:
     assert list(done.nodes) == ["n2"]
 
 
-def test_what_came_and_went_in_one_entry_never_was(table: ServiceTable) -> None:
+def test_an_instance_added_and_removed_in_one_entry_is_no_change(table: ServiceTable) -> None:
     """An instance registered and removed by the same entry makes no change."""
     table.register_service(RegisterService("n2", WEB), 4)
     table.deregister_service(DeregisterService("n2", "w"))
@@ -324,7 +324,7 @@ def test_each_state_of_checks_has_its_index(table: ServiceTable) -> None:
     )
 
 
-def test_the_same_service_again_wakes_for_those_checks_only_that_changed(
+def test_registering_again_notifies_only_for_changed_checks(
     table: ServiceTable,
 ) -> None:
     """A check that was registered by itself has its service's description back."""

@@ -1,4 +1,4 @@
-"""The table of sessions: its indexes, and what it takes back."""
+"""Tests of the session table's indexes and rollback."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def table() -> SessionTable:
 
 
 def test_sessions_are_found_by_node_and_check(table: SessionTable) -> None:
-    """Sorted, so that every replica ends them in one order."""
+    """They are sorted, so that every replica ends them in the same order."""
     assert table.on_node("n1") == ("a", "b")
     assert table.on_check("n1", "web") == ("a", "b")
     assert table.on_check("n2", "other") == ()
@@ -46,7 +46,7 @@ def test_removing_nothing_changes_nothing(table: SessionTable) -> None:
 
 
 def test_a_rollback_restores_the_table(table: SessionTable) -> None:
-    """A session that ended is back, with what it stands on; a new one is gone."""
+    """An ended session returns with its dependencies, and a new one disappears."""
     before = table.image()
     table.remove("a")
     table.create(Session("d", "n3"), 4)

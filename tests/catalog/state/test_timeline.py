@@ -90,7 +90,7 @@ def test_problems_and_restarts_of_agents_are_recorded_once(registry, write):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_rewinding_gives_the_instances_of_each_earlier_time(registry, write, monkeypatch, seed):
-    """As far back as the limit permits, and also after a restart from a snapshot."""
+    """It reaches back to the limit, even after a restart from a snapshot."""
     monkeypatch.setitem(timeline.EVENTS_MAX, HistoryKind.SERVICE, 50)
     registry.restore(registry.to_bytes())
     random, past = Random(seed), {}

@@ -44,7 +44,7 @@ NODE = Node("n1", "10.0.0.1")
 
 @pytest.fixture
 def full(registry: Registry, write: Write) -> Registry:
-    """Something in every table."""
+    """A registry with data in every table."""
     write(
         registry,
         RegisterNode(NODE),
@@ -61,7 +61,7 @@ def full(registry: Registry, write: Write) -> Registry:
 
 
 def test_all_steps_are_one_entry(full: Registry, write: Write) -> None:
-    """Each answers with what it made or found, and sees what those before it did."""
+    """Each step has a result, and sees the effects of the earlier steps."""
     (answer,) = write(
         full,
         Transaction(
@@ -155,10 +155,10 @@ def test_the_delay_holds_within_a_transaction(full: Registry, write: Write) -> N
         (ExpectAbsent("a"), Refusal.CONFLICT),
     ],
 )
-def test_what_is_not_there_fails_the_transaction(
+def test_a_missing_value_fails_the_transaction(
     full: Registry, step: object, refusal: Refusal
 ) -> None:
-    """A reading or an expectation that is not met; here without a log entry."""
+    """A failed read or condition fails it, here without a log entry."""
     transaction = Transaction([step])
 
     assert transaction.reads_only

@@ -54,7 +54,7 @@ async def test_a_key_wakes_itself_and_its_prefixes(watched, write, nursery) -> N
 
 
 async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> None:
-    """The first to be touched wakes; afterwards nothing is left of any."""
+    """The first changed topic wakes it, and all its callbacks are removed."""
     done = []
 
     async def wait() -> None:
@@ -80,8 +80,8 @@ async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) ->
     assert watched.restored == 1
 
 
-async def test_ten_thousand_who_wait_for_other_things_sleep_on(watched, write, nursery) -> None:
-    """Not one of them is woken by a service, a key and a node that they did not ask for."""
+async def test_readers_of_other_topics_are_not_woken(watched, write, nursery) -> None:
+    """Ten thousand readers sleep through changes of a service, a key and a node."""
     topics = [(kind, f"x{number}") for number in range(2500) for kind in ("key", "service")]
     topics += [(kind, f"x{number}") for number in range(2500) for kind in ("prefix", "node")]
     found = await woken(nursery, watched, *topics)

@@ -46,7 +46,7 @@ from catalog.values.model import Status
         "big batch",
     ],
 )
-def test_nonsense_is_refused(make: Callable[[], Any]) -> None:
+def test_invalid_commands_are_refused(make: Callable[[], Any]) -> None:
     """A command that can have no meaning cannot be made."""
     with pytest.raises(ValueError, match=r"must|has|use"):
         make()
@@ -63,7 +63,7 @@ def test_nonsense_is_refused(make: Callable[[], Any]) -> None:
     ids=["node", "service", "status", "batch"],
 )
 def test_a_wrong_type_is_refused(make: Callable[[], Any]) -> None:
-    """A command takes what it is made for, and a batch no batches."""
+    """A command checks the types of its fields, and a batch cannot contain batches."""
     with pytest.raises(TypeError):
         make()
 
@@ -79,7 +79,7 @@ def test_output_of_a_check_is_cut() -> None:
 
 
 def test_batches_keep_order_and_the_limit() -> None:
-    """Operations are packed in order, a lone one goes bare, none give none."""
+    """Operations keep their order, and a single one is not wrapped in a batch."""
     operations = [DeleteKey(str(n)) for n in range(BATCH_COMMANDS_MAX + 1)]
 
     assert (Batch(operations[:-1]), operations[-1]) == batches(operations)

@@ -196,7 +196,7 @@ Weights.warning=1"""
 
 
 def shown(default: Any) -> Any:
-    """Return a default; of those that are computed from other fields only that they are."""
+    """Return a field's default, or a marker if it is computed from other fields."""
     factory = getattr(default, "factory", None)
     if factory is None:
         return getattr(default, "value", default)

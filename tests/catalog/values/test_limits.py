@@ -62,21 +62,21 @@ MISTYPED: list[tuple[Callable[[], Any], str]] = [
 
 
 @pytest.mark.parametrize(("make", "words"), REFUSED, ids=map(str, range(len(REFUSED))))
-def test_bad_content_is_refused_in_words(make: Callable[[], Any], words: str) -> None:
+def test_an_invalid_value_has_a_descriptive_error(make: Callable[[], Any], words: str) -> None:
     """A value out of bounds is a ValueError that names the field and what is allowed."""
     with pytest.raises(ValueError, match=words):
         make()
 
 
 @pytest.mark.parametrize(("make", "words"), MISTYPED, ids=map(str, range(len(MISTYPED))))
-def test_a_wrong_type_is_refused_in_words(make: Callable[[], Any], words: str) -> None:
+def test_a_wrong_type_has_a_descriptive_error(make: Callable[[], Any], words: str) -> None:
     """A value of another type is a TypeError: nothing is converted behind the caller's back."""
     with pytest.raises(TypeError, match=words):
         make()
 
 
 def test_limits_themselves_are_allowed() -> None:
-    """The bounds belong to what is allowed."""
+    """The bounds are inclusive."""
     Service("x" * 1024, "x" * 960, port=65535, tags=["t"] * 1024, meta={"k" * 128: "v" * 512})
     PutKey("k" * 1024, bytes(limits.VALUE_BYTES_MAX), flags=2**64 - 1)
     TtlCheck(0.01, deregister_critical_after=366 * 86400)

@@ -1,4 +1,4 @@
-"""Nothing is coerced, nothing is skipped, and everything comes back as it went."""
+"""Tests of the strict encoding and decoding of the catalog's values."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ transactions = st.builds(
         st.builds(Batch, st.lists(operations, min_size=1, max_size=3)),
     )
 )
-def test_commands_come_back(command: commands.Command) -> None:
+def test_commands_round_trip(command: commands.Command) -> None:
     """Any command decodes to itself, and to the same bytes again."""
     payload = wire.encode(command)
 
@@ -144,7 +144,7 @@ def test_commands_come_back(command: commands.Command) -> None:
 
 @settings(deadline=None)
 @given(st.builds(View, indexes, texts, st.lists(instances, max_size=2).map(tuple)))
-def test_views_come_back(view: View) -> None:
+def test_views_round_trip(view: View) -> None:
     """Any view decodes to itself, alone and as an update."""
     assert view == wire.loads(wire.dumps(view), View)
     assert view == wire.loads(wire.dumps(view, Update), Update)
@@ -162,12 +162,12 @@ def test_views_come_back(view: View) -> None:
         commands.Applied(3, values=(model.KeyValue("k", b""), INSTANCE)),
     ],
 )
-def test_values_of_the_model_come_back(value: object) -> None:
+def test_model_values_round_trip(value: object) -> None:
     """Each value of the model decodes to itself by its own type."""
     assert value == wire.loads(wire.dumps(value), type(value))
 
 
-def test_containers_of_values_come_back() -> None:
+def test_containers_of_values_round_trip() -> None:
     """A reader may ask for several values at once."""
     nodes = (NodeView(NODE, HEALTH, 1, 2),)
     kind = tuple[NodeView, ...]
@@ -314,7 +314,7 @@ def test_the_example_of_a_put_is_valid() -> None:
 
 @settings(deadline=None)
 @given(st.binary(max_size=64))
-def test_noise_gives_the_one_error(noise: bytes) -> None:
+def test_random_bytes_raise_only_protocol_error(noise: bytes) -> None:
     """No bytes make the decoder raise anything else."""
     with suppress(ProtocolError):
         wire.decode(noise)

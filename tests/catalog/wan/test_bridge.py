@@ -25,7 +25,7 @@ def pool(**healths) -> dict[str, WanMember]:
     }
 
 
-def test_servers_that_the_pool_lacks_are_met():
+def test_missing_servers_are_joined_to_the_wan_pool():
     """Existing members, client agents and servers without `bind_wan` are skipped."""
     meet = Steps(meet=(("10.0.0.1", 8302),))
 

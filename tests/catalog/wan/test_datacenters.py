@@ -1,4 +1,4 @@
-"""Several data centres on loopback: they meet by one address, and stay apart in all else."""
+"""Tests of several data centres on loopback."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def until(eventually) -> Callable[..., Awaitable[None]]:
 
 @pytest.fixture
 def crash(agents, eventually) -> Callable[[str], Awaitable[None]]:
-    """End a server that has noted whom it knows: that takes it half a second."""
+    """Stop a server after it has saved its member list, which takes half a second."""
 
     async def crash(name: str) -> None:
         async def is_noted() -> bool:
@@ -81,7 +81,7 @@ async def pair(agents, until) -> tuple[Agent, Agent]:
     return one, two
 
 
-async def test_each_catalog_is_reached_from_everywhere_and_is_its_own(agents, pair):
+async def test_each_data_centre_has_its_own_catalog_and_is_reachable(agents, pair):
     """Writes, reads, members and events work from a client agent and from its users."""
     one, two = pair
     client = await agents.start("c1", datacenter="a", join=[one.address])
@@ -106,7 +106,7 @@ async def test_each_catalog_is_reached_from_everywhere_and_is_its_own(agents, pa
 
 
 async def test_one_address_joins_all_servers_of_both(agents, until):
-    """Also one that comes later; who leaves its data centre leaves the pool."""
+    """Later servers join too. A server that leaves its data centre leaves the pool."""
     first = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
     await agents.start_server("s2", join=[first.address], **settings("a"))
     far = await agents.start_server("t1", bootstrap_expect=1, **settings("b"))
@@ -120,8 +120,8 @@ async def test_one_address_joins_all_servers_of_both(agents, until):
     await until(far, s1_a=ALIVE, s2_a=ALIVE, s3_a=LEFT, t1_b=ALIVE)
 
 
-async def test_a_server_finds_the_others_again_without_being_told(agents, pair, until, crash):
-    """At another address; meanwhile it counts as failed, and the error says so."""
+async def test_a_restarted_server_rejoins_without_seeds(agents, pair, until, crash):
+    """It has a new address. Until it returns it counts as failed, and the error says so."""
     one, two = pair
     await two.put("k", b"v")
     await crash("s2")
@@ -170,9 +170,9 @@ async def test_a_failed_server_is_dismissed_by_name(pair, until, crash):
         await one.at("b").get("k")
 
 
-async def test_others_that_cannot_be_reached_hold_up_nothing_here(agents, unused_address):
+async def test_unreachable_data_centres_delay_nothing(agents, unused_address):
     """A server starts, serves and stops as if it were alone."""
-    with trio.socket.socket() as deaf:  # takes connections, and never says a word
+    with trio.socket.socket() as deaf:  # accepts connections, but never answers
         await deaf.bind(("127.0.0.1", 0))
         deaf.listen()
         host, port = deaf.getsockname()
@@ -204,8 +204,8 @@ async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
     assert ["s2"] == [member.name for member in await two.members()]
 
 
-async def test_the_port_for_others_serves_servers_only(pair, caplog):
-    """Neither users nor agents that mistake it for the usual one; nor who sends anything else."""
+async def test_the_wan_port_serves_servers_only(pair, caplog):
+    """It refuses users, agents that mistake it for the LAN port, and invalid data."""
     one, _ = pair
     assert one.address_wan is not None
     with pytest.raises(NoServers, match="is not a WAN server name"):
@@ -228,8 +228,8 @@ async def test_the_port_for_others_serves_servers_only(pair, caplog):
     assert await one.at("b").get("k") is None
 
 
-async def test_the_keys_between_data_centres_are_their_own(agents, until, crash):
-    """Changed by one request at any of them, and kept over a restart."""
+async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
+    """One request in any data centre changes them, and they survive a restart."""
     old, new = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2))
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", encrypt_wan=old))
     two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one, encrypt_wan=old))
@@ -245,8 +245,8 @@ async def test_the_keys_between_data_centres_are_their_own(agents, until, crash)
         await one.ask(ChangeKeys())
 
 
-async def test_all_that_goes_to_others_leaves_from_the_address_for_them(agents):
-    """Gossip's streams and requests, as datagrams do; firewalls know them by it."""
+async def test_wan_traffic_leaves_from_the_wan_address(agents):
+    """Streams and requests use the same source as datagrams, so firewalls can identify them."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.2.1")
     host, port = listener.socket.getsockname()
     places = {"bind_wan": "127.0.1.1:0", "retry_join_wan": [f"{host}:{port}"]}

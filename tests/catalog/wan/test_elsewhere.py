@@ -102,13 +102,13 @@ def run(home, capsys, monkeypatch) -> Run:
 
 
 async def keep_query(agent: Agent) -> None:
-    """Keep the query `near`: web here, or in the nearest data centre."""
+    """Store the query `near`, which finds web locally or in the nearest data centre."""
     service = QueryService("web", Failover(nearest_n=1))
     await agent.ask(Write(SetQuery(PreparedQuery("q1", service, "near"))))
 
 
 async def test_every_call_of_the_http_api_may_name_a_data_centre(web, home):
-    """Reads and writes; answers name the one asked, and nothing is done at home."""
+    """Reads and writes go to the named data centre, and change nothing locally."""
     there: dict[str, Any] = {"params": {"dc": "away"}}
     assert ["home", "away"] == (await web.get("catalog/datacenters")).json()
     assert (await web.put("kv/a", content=b"1", **there)).json()
@@ -132,7 +132,7 @@ async def test_every_call_of_the_http_api_may_name_a_data_centre(web, home):
 
 
 async def test_the_servers_of_all_data_centres_are_listed_by_http(web):
-    """With their places; what an agent says of itself it says whatever data centre is named."""
+    """The list has their coordinates. Endpoints about the agent ignore `dc`."""
     members = (await web.get("agent/members?wan=1")).json()
     assert [("n1.away", "away"), ("n1.home", "home")] == sorted(
         (one["Name"], one["Tags"]["dc"]) for one in members
@@ -156,8 +156,8 @@ async def test_an_unknown_data_centre_is_an_error_in_consuls_words(web):
         assert "'nowhere'" in answer.headers["X-Consul-Reason"]
 
 
-async def test_a_query_that_finds_nothing_at_home_is_answered_from_away(web, ask, home):
-    """By HTTP, DNS and Python, until there is something at home again."""
+async def test_a_query_without_local_instances_fails_over(web, ask, home):
+    """HTTP, DNS and Python return remote instances until there is a local one again."""
     await keep_query(home)
 
     found = (await web.get("query/near/execute")).json()
@@ -184,7 +184,7 @@ async def test_a_query_that_finds_nothing_at_home_is_answered_from_away(web, ask
 
 
 async def test_names_may_have_a_data_centre(ask):
-    """In any case; targets name it, too. One that is unknown has no names."""
+    """Its case is ignored, and targets contain it. An unknown data centre has no names."""
     for name in ("web.service.away.consul", "blue.web.service.AWAY.consul"):
         assert (Rcode.NOERROR, ["10.0.0.9"]) == await ask(name)
     (server,) = (await ask("consul.service.away.consul", "SRV"))[1]
@@ -195,7 +195,7 @@ async def test_names_may_have_a_data_centre(ask):
         assert (Rcode.NXDOMAIN, []) == await ask(name)
 
 
-async def test_a_data_centre_that_is_gone_is_not_one_that_never_was(ask, agents):
+async def test_an_unreachable_data_centre_differs_from_an_unknown_one(ask, agents):
     """Lookups of its names fail, instead of reporting that they do not exist."""
     await agents.crash("n1")  # the later of the two
 
@@ -222,7 +222,7 @@ async def test_the_command_asks_any_data_centre(run, home):
     assert (0, "1 of 1 answered\n", "") == await run(f"join --wan {address}")
 
 
-async def test_what_cannot_be_asked_elsewhere_is_refused_in_one_line(run):
+async def test_invalid_remote_requests_are_refused_in_one_line(run):
     """This covers unknown data centres, agent-local requests, and force-leave of a live server."""
     for line, says in (
         ("kv get a --dc nowhere", "no data centre 'nowhere' is known"),

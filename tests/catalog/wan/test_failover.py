@@ -1,4 +1,4 @@
-"""Prepared queries that look elsewhere, with data centres that are a script."""
+"""Tests of the failover of prepared queries, with scripted data centres."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class World:
     asked: list[RunQuery] = field(factory=list)
     near: str = ""
     lost: bool = False
-    """Whether no server can say which data centres there are."""
+    """True if no server can list the data centres."""
 
     async def here(self, request: Request[Any]) -> Any:
         query = PreparedQuery("q", QueryService("web", self.failover, near="n1"), "web")
@@ -106,7 +106,7 @@ class World:
     ],
 )
 def test_the_nearest_are_asked_first_then_those_listed(failover, expected):
-    """Each once; never this one, the unknown, or one whose servers are all gone."""
+    """Each is asked once. The local one, unknown ones and failed ones are skipped."""
     assert expected == candidates(failover, KNOWN, "home")
 
 
@@ -164,7 +164,7 @@ async def test_without_a_list_of_data_centres_the_result_is_local():
     assert ("home", 0, ()) == (result.datacenter, result.failovers, result.instances)
 
 
-async def test_the_query_travels_with_the_wish_for_consistency():
+async def test_the_query_is_forwarded_with_its_consistency_mode():
     """The other data centre need not have it."""
     world = World(Failover(1), {"home": (), "near": instances("near", 1)})
 

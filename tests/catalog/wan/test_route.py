@@ -1,4 +1,4 @@
-"""How requests reach another data centre, with servers that are a script."""
+"""Tests of routing to other data centres, with scripted servers."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Script:
 
 
 def wan_route(script) -> DirectWanRoute:
-    """The way of a server of data centre a."""
+    """Return the WAN route of a server in data centre a."""
     return DirectWanRoute(script, script, hold=7.0, random=Random(1))
 
 
@@ -82,7 +82,7 @@ async def test_an_unknown_data_centre_is_an_error_at_once(autojump_clock):
 
 
 async def test_a_data_centre_whose_servers_failed_is_tried_once(autojump_clock):
-    """The error says so, and what the last attempt came to."""
+    """The error says so, and includes the result of the last attempt."""
     script = Script({"near.b": FAILED, "far.b": FAILED}, {"near.b": Unreachable("it is off")})
     begun = trio.current_time()
     with pytest.raises(NoPath, match=r"all of them have failed, as seen from here.*it is off"):
@@ -106,8 +106,8 @@ async def test_a_link_that_is_cut_is_tried_for_a_while(autojump_clock):
     ("error", "kind"),
     [(NoLeader("no leader"), NoLeader), (ConnectionLost("no answer"), Indeterminate)],
 )
-async def test_errors_from_there_say_where(autojump_clock, error, kind):
-    """A write whose fate is unknown is not tried again."""
+async def test_remote_errors_name_the_data_centre(autojump_clock, error, kind):
+    """A write with an unknown outcome is not retried."""
     script = Script(answers={"near.b": error})
     with pytest.raises(kind, match="data centre 'b': no "):
         await wan_route(script).ask(WRITE)
@@ -125,7 +125,7 @@ async def test_a_server_without_a_leader_is_the_last_to_be_asked_again(autojump_
     assert "yes" == await way.ask(READ)
 
 
-async def test_what_concerns_one_agent_is_refused_here(autojump_clock):
+async def test_agent_local_requests_are_refused(autojump_clock):
     """No request is sent."""
     script = Script()
     request = Register(Service("web"), datacenter="b")
@@ -142,13 +142,13 @@ def agent(name, *, role=Role.SERVER, wan="10.0.0.1:8302") -> KnownAgent:
 
 
 def neighbours(script, *known) -> IndirectWanRoute:
-    """The way of a client agent of data centre a."""
+    """Return the WAN route of a client agent in data centre a."""
     agents = {one.name: one for one in known}
     return IndirectWanRoute(script, lambda: agents, datacenter="a", hold=7.0, random=Random(1))
 
 
-async def test_a_client_agent_asks_a_server_that_meets_others(autojump_clock):
-    """Not one without such a port, nor another client agent."""
+async def test_a_client_agent_asks_a_server_with_a_wan_port(autojump_clock):
+    """It skips servers without a WAN port, and other client agents."""
     script = Script()
     way = neighbours(script, agent("s1", wan=""), agent("s2"), agent("c1", role=Role.CLIENT))
     for _ in range(5):

@@ -20,7 +20,7 @@ def names(servers) -> list[str]:
     return [one.name for one in servers]
 
 
-def test_those_that_are_well_and_near_are_asked_first():
+def test_healthy_and_near_servers_are_asked_first():
     """Unmeasured and suspected servers follow; failed ones are the last resort."""
     there = [
         seen("lost.b", FAILED, 0.001),
@@ -36,7 +36,7 @@ def test_those_that_are_well_and_near_are_asked_first():
 
 
 def test_of_a_data_centre_that_failed_one_server_is_asked():
-    """It may be back; to try all of them would take long. Who has left is never asked."""
+    """It may be back, but trying all would take long. Servers that left are never asked."""
     view = WanView(
         "a", [seen("x.b", FAILED, 0.2), seen("y.b", FAILED, 0.1), seen("z.c", LEFT, 0.1)]
     )
@@ -47,7 +47,7 @@ def test_of_a_data_centre_that_failed_one_server_is_asked():
 
 
 def test_data_centres_are_sorted_by_their_median_distance():
-    """One's own is the first; those not measured are the last."""
+    """The local one comes first, and unmeasured ones come last."""
     view = WanView(
         "m",
         [
@@ -68,7 +68,7 @@ def test_data_centres_are_sorted_by_their_median_distance():
     assert ["dead.near", "s.near"] == [one.member.name for one in found[1].servers]
 
 
-def test_a_server_is_shown_with_its_place():
+def test_a_server_is_shown_with_its_coordinate():
     """It is listed as a member, with its coordinate if that is known."""
     near = WanMember("s.b", "b", ("10.0.0.1", 8302), ALIVE, 0.1, ORIGIN)
 

@@ -142,7 +142,7 @@ async def test_one_leads_and_another_takes_over(apps: list[Replica[App]], networ
 
 
 async def test_workers_share_a_queue(apps: list[Replica[App]], autojump_clock):
-    """Each item goes to one of those who wait."""
+    """Each item goes to exactly one waiting worker."""
 
     async def work(app):
         jobs, done = app.part(lambda app: app.jobs), app.part(lambda app: app.done)
@@ -162,7 +162,7 @@ async def test_workers_share_a_queue(apps: list[Replica[App]], autojump_clock):
         workers.cancel_scope.cancel()
 
 
-async def test_what_was_put_can_be_taken(apps: list[Replica[App]], autojump_clock):
+async def test_any_stored_item_can_be_taken(apps: list[Replica[App]], autojump_clock):
     """The result limit is large enough to return any item that could be stored."""
     jobs, job = apps[0].part(lambda app: app.jobs), "x" * 1_000_000
     await jobs.do(Queue.put, job)

@@ -57,9 +57,9 @@ class Group:
     nodes: dict[NodeId, Raft] = field(factory=dict)
     now: float = 0.0
     mail: list[tuple[NodeId, NodeId, Message]] = field(factory=list)
-    """On its way: sender, receiver, message."""
+    """The messages in transit, as (sender, receiver, message)."""
     writes: dict[NodeId, list[Persist]] = field(factory=dict)
-    """Not durable yet, while `slow_disks` holds the node."""
+    """The pending writes of the nodes in `slow_disks`."""
     slow_disks: set[NodeId] = field(factory=set)
     snapshots: list[tuple[NodeId, SendSnapshot]] = field(factory=list)
     applied: dict[NodeId, list[bytes]] = field(factory=dict)
@@ -222,5 +222,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def rewrite(request: pytest.FixtureRequest) -> bool:
-    """Whether golden files are to be written instead of compared."""
+    """True if golden files are written instead of compared."""
     return bool(request.config.getoption("--rewrite", default=False))

@@ -52,7 +52,7 @@ def test_a_write_of_replaced_entries_does_not_make_their_successors_durable():
     assert gate.durable == 5
 
 
-def test_truncation_takes_back_what_was_durable():
+def test_truncation_lowers_the_durable_index():
     """Durable entries that are no longer in the log count no more."""
     gate = DurabilityGate(durable=9)
 

@@ -83,7 +83,7 @@ def test_a_leader_whose_process_has_ended_is_not_waited_for():
 
 
 @pytest.mark.parametrize("settings", [{"lease_drift": 0.1}, {"pre_vote": False}])
-def test_a_hint_that_a_leader_has_stopped_is_not_taken_where_it_could_do_harm(settings):
+def test_peer_stopped_is_ignored_with_leases_or_without_pre_vote(settings):
     """A lease counts on followers that wait; without PreVote a wrong hint would unseat a leader."""
     follower = make(**settings)
     follower.step([Received("b", AppendEntries(3, 0, 0, 0, 1, Entries(1)))], now=0.1)
@@ -119,7 +119,7 @@ def test_a_vote_stands_when_the_candidate_turns_out_to_be_leader_of_the_same_ter
     [(1, 2, False), (2, 2, True), (3, 2, True), (9, 1, False), (1, 3, True)],
 )
 def test_votes_go_to_logs_that_are_at_least_as_up_to_date(run, index, term, granted):
-    """Compared by last term first, then by length (§5.4.1)."""
+    """Logs are compared by last term, and then by length (§5.4.1)."""
     voter = make(term=2, entries=run(1, 2, b"x", b"y"))
 
     effects = voter.step([Received("b", ask(5, index=index, last_term=term))], now=0.1)
@@ -129,8 +129,8 @@ def test_votes_go_to_logs_that_are_at_least_as_up_to_date(run, index, term, gran
     assert [Send("b", VoteReply(5, granted))] == sends(effects)
 
 
-def test_a_question_before_the_vote_changes_nothing():
-    """PreVote: same statistics, same deadline, nothing written (thesis 9.6)."""
+def test_a_pre_vote_changes_nothing():
+    """The statistics and the deadline stay the same, and nothing is written (thesis 9.6)."""
     voter = make()
     voter.step([], now=0.0)
     before = (voter.statistics(), voter.deadline)
@@ -171,7 +171,7 @@ def test_an_election_that_the_leader_asked_for_is_not_ignored():
     assert persists(effects)[0].vote == "c"
 
 
-def test_a_server_asks_before_it_campaigns_and_its_term_stays(make_group):
+def test_pre_vote_keeps_the_term_of_an_isolated_server(make_group):
     """A server that is cut off keeps asking, and its term does not grow."""
     group = make_group()
     group.elect("b")
@@ -287,7 +287,7 @@ def test_a_leader_whose_disk_stalls_steps_down_and_does_not_campaign(make_group)
     assert [b"x"] == group.applied["b"] == group.applied["c"]
 
 
-def test_learners_and_strangers_do_not_campaign():
+def test_learners_and_non_members_do_not_campaign():
     """Only voters start elections."""
     learner = Members(voters=("b",), learners=("a",))
     for members in (learner, Members()):
@@ -324,7 +324,7 @@ def test_the_same_events_give_the_same_effects():
     assert stories[0] == stories[1]
 
 
-def test_time_that_goes_back_is_time_that_stands_still():
+def test_a_clock_that_goes_back_is_ignored():
     """A clock that jumps back moves no deadline."""
     server = make()
     server.step([], now=0.2)

@@ -76,7 +76,7 @@ def test_a_leader_that_cannot_take_it_says_so(make_group):
     assert [] == group.applied["b"]
 
 
-def test_a_question_without_an_answer_has_an_unknown_outcome(make_group):
+def test_an_unanswered_forward_has_an_unknown_outcome(make_group):
     """The entry may be in the leader's log, so the outcome is reported as unknown."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))
@@ -116,7 +116,7 @@ def test_a_message_that_comes_twice_is_appended_once(make_group):
     assert [b"x"] == group.applied["a"] == group.applied["b"]
 
 
-def test_a_change_of_leader_settles_what_was_passed_on(make_group):
+def test_a_leader_change_settles_forwarded_requests(make_group):
     """No caller keeps waiting for a former leader."""
     group = passing_on(make_group)
     group.step("a", Proposed(101, (b"x",)))

@@ -64,7 +64,7 @@ def test_a_bootstrap_needs_a_majority_and_adds_the_others_when_they_answer(make_
 
 
 def test_commands_are_refused_until_the_bootstrap_is_committed(make_group):
-    """So a log that has commands proves that there was a bootstrap."""
+    """A log with commands thus proves that the bootstrap was committed."""
     group = make_group("")
     for name in MEMBERS.voters:
         group.add(name, MEMBERS, server_id=f"{name}1")
@@ -172,7 +172,7 @@ def test_a_vote_is_not_repeated_to_another_disk_of_the_candidate(group):
 
 
 def test_a_server_of_another_cluster_is_ignored_with_both_ids(group, run):
-    """Also while it is still bootstrapping that cluster."""
+    """This holds even while it is still bootstrapping that cluster."""
     before = group.nodes["b"].statistics()
     entries = run(before.last_index + 1, before.term, b"foreign")
     message = AppendEntries(before.term, before.last_index, before.last_term, 99, 1, entries)

@@ -80,7 +80,7 @@ def test_without_the_setting_there_are_no_leases(make_group):
     assert [] == read(group, "a", 101)
 
 
-def test_a_lease_is_given_away_before_leadership_is(make_group):
+def test_a_transfer_ends_the_lease_first(make_group):
     """TimeoutNow makes voters forget their promise, so reads wait for a round from then on."""
     group = leased(make_group)
 
@@ -89,7 +89,7 @@ def test_a_lease_is_given_away_before_leadership_is(make_group):
     assert [] == read(group, "a", 101)
 
 
-def test_a_restarted_voter_keeps_the_promise_of_its_earlier_life():
+def test_a_restarted_voter_keeps_its_lease_promise():
     """It cannot know whether it granted a lease, so it refuses votes for an election timeout."""
     members = Members(voters=("a", "b", "c"))
     recovered = Recovered(mark=SnapshotMark(members=members))
@@ -104,7 +104,7 @@ def test_a_restarted_voter_keeps_the_promise_of_its_earlier_life():
 
 
 def test_a_leader_that_lost_its_lease_does_not_answer_wrongly(make_group):
-    """Cut off while the others elect a new leader: its reads are refused, not served."""
+    """It is isolated while the others elect a new leader, and refuses its reads."""
     group = leased(make_group)
 
     group.pass_time(2.0, lambda sender, to, _: "a" not in (sender, to))

@@ -55,7 +55,7 @@ def test_agreement_ends_where_the_terms_differ(run):
     st.integers(0, 6),
 )
 def test_last_within_is_the_last_index_with_a_term_that_low(terms, index, term):
-    """Against the definition: the highest i <= index with term(i) <= term, else before the log."""
+    """The result is the highest i <= index with term(i) <= term, or an index before the log."""
     log = log_of(*terms)
     fitting = [i for i, t in enumerate(terms, 1) if i <= index and t <= term]
 
@@ -77,7 +77,7 @@ def test_fit_gives_at_least_one_entry_and_keeps_both_limits(sizes, entries_max, 
 
 
 def test_the_configuration_follows_the_log_back_when_it_is_truncated():
-    """Active on append, rolled back on truncation: a pure function of the log."""
+    """A configuration takes effect on append, and is rolled back on truncation."""
     log = Log(SnapshotMark(members=Members(voters=("a",))), Entries(1), 0)
     log.append(configuration(1, 1, "a", "b"))
     log.append(configuration(2, 1, "a", "b", "c"))
@@ -91,7 +91,7 @@ def test_the_configuration_follows_the_log_back_when_it_is_truncated():
 
 
 def test_compaction_keeps_a_tail_and_the_configuration_at_the_mark(run):
-    """What the snapshot covers goes, but for the tail; newer configurations stay."""
+    """Compaction drops the covered entries except for the tail, and keeps newer configurations."""
     log = Log(SnapshotMark(members=Members(voters=("a",))), Entries(1), 0)
     log.append(run(1, 1, b"1", b"2"))
     log.append(configuration(3, 1, "a", "b"))
@@ -110,7 +110,7 @@ def test_compaction_keeps_a_tail_and_the_configuration_at_the_mark(run):
 
 
 def test_the_version_of_the_machine_is_a_function_of_the_log(run):
-    """By index, through compaction and truncation, and in the marks of snapshots."""
+    """It stays correct through compaction and truncation, and in snapshot marks."""
     log = Log(SnapshotMark(), Entries(1), 0)
     log.append(run(1, 1, b"1"))
     log.append(Entries(2, (1,), (0,), bytes([Kind.VERSION]), (b"2",)))
@@ -142,7 +142,7 @@ def test_a_snapshot_from_the_leader_replaces_configurations_that_were_never_comm
     assert (log.members_index, log.members.voters) == (8, ("a", "b"))
 
 
-def test_what_a_snapshot_covers_is_never_truncated():
+def test_entries_in_a_snapshot_are_never_truncated():
     """It was committed: only a broken leader would ask for it."""
     log = log_of(1, first=6, base_term=1)
 

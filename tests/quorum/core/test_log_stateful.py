@@ -34,12 +34,12 @@ class LogAgainstList(RuleBasedStateMachine):
 
     @rule(term_step=st.integers(0, 2), sizes=st.lists(st.integers(0, 5), min_size=1, max_size=5))
     def append_commands(self, term_step: int, sizes: list[int]) -> None:
-        """A run of commands of one term."""
+        """Append a run of commands of one term."""
         self._append(Kind.COMMAND, term_step, tuple(bytes(size) for size in sizes))
 
     @rule(term_step=st.integers(0, 1), names=NAMES)
     def append_members(self, term_step: int, names: tuple[str, ...]) -> None:
-        """A configuration, in force at once."""
+        """Append a configuration, which takes effect at once."""
         self._append(Kind.MEMBERS, term_step, (Members(voters=names).to_bytes(),))
 
     @precondition(lambda self: len(self.entries) > self.snapshot.index)
@@ -53,7 +53,7 @@ class LogAgainstList(RuleBasedStateMachine):
     @precondition(lambda self: len(self.entries) > self.snapshot.index)
     @rule(data=st.data(), keep=st.integers(0, 4))
     def compact(self, data: st.DataObject, keep: int) -> None:
-        """A snapshot of our own, with a tail kept."""
+        """Compact the log with a local snapshot, and keep a tail."""
         index = data.draw(st.integers(self.snapshot.index + 1, len(self.entries)))
         self.snapshot = self.log.mark_at(index)
         self.log.compact(self.snapshot, keep)
@@ -73,7 +73,7 @@ class LogAgainstList(RuleBasedStateMachine):
 
     @invariant()
     def it_holds_what_the_list_holds(self) -> None:
-        """Bounds, terms, entries."""
+        """Compare the bounds, terms and entries with the model."""
         self.log.check()
         last = len(self.entries)
         assert (self.log.first, self.log.last_index) == (self.kept, last)
@@ -85,7 +85,7 @@ class LogAgainstList(RuleBasedStateMachine):
 
     @invariant()
     def the_configuration_is_a_function_of_the_log(self) -> None:
-        """The newest in it, committed or not, else the snapshot's."""
+        """The configuration is the newest one in the log, or else the snapshot's."""
         expected = self.snapshot.members_index, self.snapshot.members
         for entry in self.entries[self.snapshot.index :]:
             if entry.kind is Kind.MEMBERS:
@@ -94,7 +94,7 @@ class LogAgainstList(RuleBasedStateMachine):
 
     @invariant()
     def it_agrees_with_itself_and_with_nothing_else(self) -> None:
-        """`agreement` and `last_within`, by their definitions."""
+        """Check `agreement` and `last_within` against their definitions."""
         whole = self.log.slice(self.kept, len(self.entries) + 1)
         assert self.log.agreement(whole) == whole.last
         for term in {entry.term for entry in self.entries[self.kept - 1 :]}:

@@ -58,7 +58,7 @@ def test_there_is_no_majority_without_voters():
 
 
 def test_learners_count_for_nothing():
-    """One voter and four learners: the voter alone is the majority."""
+    """With one voter and four learners, the voter alone is the majority."""
     members = Members(voters=("a",), learners=("b", "c", "d", "e"))
 
     assert reached(members, {"a": 1, "b": 9, "c": 9, "d": 9, "e": 9}, 0) == 1

@@ -133,7 +133,7 @@ def test_no_change_before_the_leader_has_committed_in_its_term(make_group):
 
 
 def test_compare_and_set_on_the_configuration(make_group):
-    """Two administrators: the second one's view is out of date."""
+    """The second of two administrators has an outdated view, and is refused."""
     group = make_group()
     group.elect("a")
     seen = group.nodes["a"].statistics().members_index
@@ -181,8 +181,8 @@ def test_a_removed_server_does_not_disturb(make_group):
     assert ("a", term) == (group.leader(), group.nodes["a"].statistics().term)
 
 
-def test_learners_get_the_log_and_have_no_say(make_group):
-    """Two of three voters gone: the learner cannot replace them."""
+def test_learners_get_the_log_but_do_not_vote(make_group):
+    """The learner cannot replace two lost voters of three."""
     group = make_group()
     group.elect("a")
     join(group, "d")
@@ -215,7 +215,7 @@ def test_leadership_moves_on_request(make_group):
 
 
 def test_nothing_is_accepted_while_leadership_moves_and_the_flag_is_always_cleared(make_group):
-    """A successor that never answers: after an election timeout we go on leading."""
+    """If the target never answers, the leader resumes after an election timeout."""
     group = make_group()
     group.elect("a")
     group.step("a", TransferRequested(5, "c"))
@@ -228,7 +228,7 @@ def test_nothing_is_accepted_while_leadership_moves_and_the_flag_is_always_clear
 
 
 def test_leadership_goes_to_voters_only(make_group):
-    """A stranger cannot lead; the leader itself already does."""
+    """A non-member cannot lead; the leader itself already does."""
     group = make_group()
     group.elect("a")
 

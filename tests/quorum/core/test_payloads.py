@@ -17,7 +17,7 @@ from quorum.core.payloads import JoinedPayloads, join
 
 @pytest.mark.parametrize("seed", range(30))
 def test_a_packed_log_equals_an_unpacked_one(seed, run):
-    """Through appends, truncations and compactions."""
+    """They stay equal through appends, truncations and compactions."""
     random = Random(seed)
     counts = [PACKED_ENTRIES_MIN, *random.choices((1, 3, PACKED_ENTRIES_MIN + 5), k=5)]
     runs = [run(1, 1, *[random.randbytes(random.randrange(4)) for _ in range(n)]) for n in counts]
@@ -44,7 +44,7 @@ def test_a_packed_log_equals_an_unpacked_one(seed, run):
 
 
 async def test_a_restart_leaves_long_runs_packed(tmp_path, run):
-    """Also if a later write has replaced the end of one."""
+    """This holds even if a later write has replaced the end of one."""
     payloads = [b"%d" % number for number in range(200)]
     writes = [run(1, 1, *payloads[:100]), run(101, 1, *payloads[100:]), run(151, 2, b"x")]
     storage = JournalStorage(tmp_path, node="a", cluster="test")

@@ -64,7 +64,7 @@ def test_nothing_happens_before_the_deadline_and_something_at_it():
 
 
 def test_a_step_writes_once_whatever_came_in():
-    """One `Persist` for many proposals: one write, one sync."""
+    """Many proposals share one `Persist`, and so one write and one sync."""
     server = alone()
     lead(server)
 
@@ -89,7 +89,7 @@ def test_the_machine_is_never_flooded(run):
 
 
 def lead_without_applying(server: Raft) -> list[Effect]:
-    """As `lead`, but the machine is slow."""
+    """Do the same as `lead`, but with a slow state machine."""
     story: list[Effect] = []
     events: list[Event] = []
     for _ in range(5):
@@ -100,7 +100,7 @@ def lead_without_applying(server: Raft) -> list[Effect]:
 
 
 def test_role_changes_are_announced_once():
-    """Follower, candidate, leader: each when it happens, with the reason."""
+    """Each change of role is announced when it happens, with its reason."""
     server = alone()
 
     announced = [e for e in lead(server) if isinstance(e, Announce)]
@@ -137,7 +137,7 @@ def test_unknown_senders_change_nothing():
 
 
 def test_a_follower_that_asked_the_leader_to_read_wakes_up_in_time():
-    """The question's deadline is part of the server's."""
+    """The ReadIndex request's timeout is part of the server's deadline."""
     three = Recovered(mark=SnapshotMark(members=Members(voters=("a", "b", "c"))))
     server = Raft("a", three, Config(), now=0.0, random=random.Random(1))
     server.step([Received("b", AppendEntries(1, 0, 0, 0, 1, Entries(1)))], now=0.0)

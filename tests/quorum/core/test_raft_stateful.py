@@ -102,7 +102,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(name=names, limit=st.integers(5, 40))
     def elect(self, name, limit):
-        """A timer runs out in a spell that may be healthy for long enough to elect."""
+        """An election timer fires, and the network may stay healthy long enough for an election."""
         for other in NAMES:  # leader stickiness must expire on all servers
             self.now = max(self.now, self.cores[other].deadline)
         self.step(name)
@@ -110,7 +110,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(limit=st.integers(1, 40))
     def deliver_in_order(self, limit):
-        """A healthy spell: what is on its way arrives, and disks sync."""
+        """All messages in transit arrive, and all disks sync."""
         for name in NAMES:
             self.sync(name)
         for _ in range(limit):
@@ -179,7 +179,7 @@ class Cluster(RuleBasedStateMachine):
 
     @rule(name=names, voters=st.sets(names, min_size=1))
     def change(self, name, voters):
-        """An operator wants other voters; the rest learn."""
+        """An operator changes the voters, and the other servers become learners."""
         members = Members(voters=tuple(voters), learners=tuple({*NAMES} - voters))
         self.request(name, lambda tag: MembersProposed(tag, members))
 

@@ -57,7 +57,7 @@ def test_an_answer_to_an_earlier_round_confirms_nothing(make_group):
 
 
 def test_reads_of_one_step_share_a_round(make_group):
-    """One message a follower, whatever the number of readers."""
+    """The leader sends one message per follower, whatever the number of readers."""
     group = make_group()
     group.elect("a")
 
@@ -67,7 +67,7 @@ def test_reads_of_one_step_share_a_round(make_group):
 
 
 def test_a_leader_that_was_replaced_answers_no_read(make_group):
-    """Cut off, it cannot know; the read is refused when it steps down."""
+    """The isolated leader cannot confirm the read, and refuses it when it steps down."""
     group = make_group()
     group.elect("a")
     group.step("a", ReadRequested(1))
@@ -132,10 +132,10 @@ def test_a_follower_asks_the_leader_once_for_all_its_readers(make_group):
     assert group.applied["a"] == [b"x"]
 
 
-def test_an_answer_to_a_question_of_an_earlier_life_answers_nothing(make_group):
-    """A restarted server asks anew; an answer to its old question may be out of date.
+def test_a_read_index_reply_from_before_a_restart_is_ignored(make_group):
+    """The reply to a request from before the restart may be out of date.
 
-    Found by the simulator, seed 103519: a server took it for the answer to its new question.
+    The simulator found this with seed 103519: a server matched it to a new request.
     """
     group = make_group()
     group.elect("b")
@@ -155,7 +155,7 @@ def test_an_answer_to_a_question_of_an_earlier_life_answers_nothing(make_group):
     assert [] == again.step([late], now=group.now)
 
 
-def test_a_question_that_got_lost_is_refused_in_time(make_group):
+def test_a_lost_read_index_request_times_out(make_group):
     """After an election timeout the read is refused, so that the caller can retry."""
     group = make_group()
     group.elect("b")
@@ -175,7 +175,7 @@ def test_a_read_without_a_leader_is_refused(make_group):
     assert Refuse(1, Refusal.NOT_LEADER, None) in effects
 
 
-def test_a_question_is_refused_when_its_asker_campaigns(make_group):
+def test_a_pending_read_is_refused_when_the_follower_campaigns(make_group):
     """As a leader it would wait for an answer that belongs to another term."""
     group = make_group()
     group.elect("b")
@@ -186,7 +186,7 @@ def test_a_question_is_refused_when_its_asker_campaigns(make_group):
     assert Refuse(1, Refusal.NOT_LEADER, None) in effects
 
 
-def test_a_read_that_may_be_old_shares_the_proof_of_one_before_it(make_group):
+def test_a_stale_read_shares_an_earlier_confirmation(make_group):
     """Bounded staleness: within `max_age` of a confirmed read no further round is needed."""
     group = make_group()
     group.elect("b")
@@ -203,7 +203,7 @@ def test_a_read_that_may_be_old_shares_the_proof_of_one_before_it(make_group):
     assert any(isinstance(e, Send) and isinstance(e.message, ReadIndex) for e in too_old)
 
 
-def test_a_linearizable_read_trusts_no_proof_before_it_even_if_no_time_has_passed(make_group):
+def test_a_linearizable_read_never_uses_an_earlier_confirmation(make_group):
     """Clocks may stand still while a write succeeds: virtual ones do, coarse ones can."""
     group = make_group()
     group.elect("b")
@@ -222,8 +222,8 @@ def test_a_linearizable_read_trusts_no_proof_before_it_even_if_no_time_has_passe
     assert written <= answers(group, "a")[-1].index
 
 
-def test_the_age_of_a_read_counts_from_before_its_proof_was_asked_for(make_group):
-    """The answer took a while: what it proves is as old as the question."""
+def test_the_age_of_a_read_counts_from_its_request(make_group):
+    """A delayed reply proves only the state at the time of the request."""
     group = make_group()
     group.elect("b")
     group.step("a", ReadRequested(101))

@@ -100,7 +100,7 @@ def test_the_commit_index_never_falls(run):
 
 
 def test_nothing_is_applied_before_it_is_durable_here(run):
-    """Committed elsewhere, but our own disk is slow: the machine waits."""
+    """The entry is committed elsewhere, but the state machine waits for our slow disk."""
     server = follower()
 
     early = hear(server, AppendEntries(1, 0, 0, 1, 1, run(1, 1, b"x")), durable=False)
@@ -208,8 +208,8 @@ def test_a_leader_without_a_majority_refuses_once_its_limit_is_reached(make_grou
     assert any(isinstance(e, Admit) for e in group.step("a", Proposed(4, (b"x",))))
 
 
-def test_the_window_bounds_what_is_on_its_way(make_group):
-    """`inflight_max` messages of `entries_max` entries, then the leader waits."""
+def test_the_window_limits_the_messages_in_flight(make_group):
+    """The leader waits after `inflight_max` messages of `entries_max` entries."""
     group = make_group(config=Config(inflight_max=2, entries_max=3))
     group.elect("a")
 
@@ -289,7 +289,7 @@ def divergent(terms: int, each: int) -> tuple[Entries, Entries]:
 
 
 def test_a_divergence_of_many_terms_heals_in_as_many_round_trips():
-    """10,000 entries in 50 terms: at most terms + 2 questions, not one an entry."""
+    """10,000 entries in 50 terms need at most 52 probes, not one per entry."""
     mine, theirs = divergent(terms=25, each=200)
     two = SnapshotMark(members=Members(voters=("a", "b")))
     lagging = Raft(
@@ -390,7 +390,7 @@ def test_entries_read_back_one_by_one(kind):
 
 
 def test_an_answer_for_entries_that_were_never_sent_is_ignored(make_group):
-    """Whatever sends it: it must not commit anything, nor stop the leader."""
+    """Such a reply must neither commit anything nor stop the leader."""
     group = make_group()
     group.elect("a")
     before = group.nodes["a"].statistics()
@@ -400,8 +400,8 @@ def test_an_answer_for_entries_that_were_never_sent_is_ignored(make_group):
     assert before.match == group.nodes["a"].statistics().match
 
 
-def test_entries_that_got_lost_and_were_then_compacted_are_made_up_by_a_snapshot(make_group):
-    """Even when the follower has an old leader's entry just where the lost one belongs."""
+def test_lost_and_compacted_entries_are_replaced_by_a_snapshot(make_group):
+    """This holds even if the follower has an old leader's entry at the lost entry's index."""
     config = Config(inflight_max=1, snapshot_entries=3, tail_entries=0)
     group = make_group(config=config)
     group.elect("a")

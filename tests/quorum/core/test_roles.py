@@ -34,7 +34,7 @@ def test_a_leader_that_steps_down_settles_everything(make_group):
 
 
 def test_there_is_at_most_one_leader_in_a_term(make_group):
-    """Election Safety, over some stormy elections."""
+    """Election Safety holds over several contested elections."""
     group = make_group("abcde")
     leaders = {}
     for _ in range(6):

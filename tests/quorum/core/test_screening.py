@@ -79,8 +79,8 @@ def test_empty_commands_are_limited_by_their_number(group, monkeypatch):
     assert effects[1].reason is Refusal.OVERLOADED
 
 
-def test_strangers_and_a_stalled_disk_do_not_fill_the_memory(group):
-    """Names of strangers are not remembered, and replies that wait for the disk have a limit."""
+def test_non_members_and_a_stalled_disk_do_not_fill_the_memory(group):
+    """Unknown names are not remembered, and replies that wait for the disk have a limit."""
     group.slow_disks.add("b")
     for number in range(HELD_MAX + 10):
         heartbeat = Received("a", AppendEntries(9, 0, 0, 0, number, Entries(1)))

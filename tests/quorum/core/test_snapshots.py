@@ -103,7 +103,10 @@ def test_servers_take_their_snapshots_in_turns(make_group):
 
 
 def test_a_snapshot_can_be_requested(make_group):
-    """Also of a state that has one: its file may be damaged. One at a time is taken."""
+    """This works even if the state has a snapshot, which may be damaged.
+
+    Only one runs at a time.
+    """
     group = make_group(("a",), config=Config())
     group.elect("a")
     group.step("a", SnapshotRequested())
@@ -228,7 +231,7 @@ def test_a_longer_log_goes_too_when_a_snapshot_disagrees(run):
     assert (9, 9, 3) == (statistics.commit, statistics.last_index, statistics.last_term)
 
 
-def test_a_snapshot_of_what_we_have_anyway_keeps_the_log(run):
+def test_a_snapshot_that_matches_the_log_keeps_it(run):
     """Entries after it are retained, nothing is restored."""
     recovered = Recovered(3, None, SnapshotMark(members=ABC), run(1, 3, b"1", b"2", b"3"))
     server = Raft("a", recovered, Config(), now=0.0, random=random.Random(1))
@@ -351,7 +354,7 @@ def test_the_log_that_is_kept_for_a_follower_has_a_limit(make_group):
 
 
 def test_a_follower_gets_one_snapshot_at_a_time(make_group):
-    """Also if its leader is elected again meanwhile."""
+    """This holds even if its leader is elected again meanwhile."""
     group = with_snapshot_on_its_way(make_group)
     group.elect("b")
     group.elect("a")

@@ -128,7 +128,7 @@ class Script:
         self.seen = len(self.group.log)
 
     def state_of(self, name: NodeId) -> Any:
-        """Look inside."""
+        """Return a server's internal state."""
         return self.group.nodes[name]._state
 
     # Servers
@@ -141,13 +141,13 @@ class Script:
         )
 
     def on_add(self, *names: NodeId) -> None:
-        """A new cluster of these voters."""
+        """Create a cluster of these voters."""
         self.voters = names
         for name in names:
             self._boot(name, SimulatedDisk.bootstrap(Members(voters=names)))
 
     def on_wait_to_join(self, name: NodeId) -> None:
-        """A server without a cluster."""
+        """Start a server without a cluster."""
         self._boot(name, SimulatedDisk.bootstrap(Members()))
 
     def on_with_log(self, name: NodeId, *terms: str) -> None:
@@ -172,7 +172,7 @@ class Script:
         self.group.mail = [post for post in self.group.mail if name not in post[:2]]
 
     def on_restart(self, name: NodeId) -> None:
-        """It comes back on its disk."""
+        """Restart a server from its disk."""
         self._boot(name, self.disks[name])
         self.group.step(name)
 
@@ -196,7 +196,7 @@ class Script:
             self.group.step(name)
 
     def on_miss(self, name: NodeId) -> None:
-        """This server alone has heard no leader for an election timeout."""
+        """Let the election timeout pass at this server only."""
         state = self.state_of(name)
         state.heard, state.election_deadline = float("-inf"), self.group.now
         self.group.step(name)
@@ -253,7 +253,7 @@ class Script:
         self.group.mail = [post for post in self.group.mail if not _selected(post, what)]
 
     def on_settle(self, manner: str = "") -> None:
-        """Deliver until nothing is on its way; `quietly` tells nothing of it."""
+        """Deliver all messages; with `quietly`, print nothing."""
         for _ in range(ROUNDS_MAX):
             if not self.group.mail:
                 break
@@ -279,7 +279,7 @@ class Script:
             self.disks[order.to].snapshots[order.mark.index] = held
         self.group.send_snapshots()
 
-    # SimulatedDisk
+    # Disks
 
     def on_slow(self, name: NodeId) -> None:
         """Writes of this server stay under way until `sync`."""
@@ -295,22 +295,22 @@ class Script:
     # Requests
 
     def on_propose(self, name: NodeId, *commands: str) -> None:
-        """Commands, as one request."""
+        """Propose commands as one request."""
         self.group.propose(name, *[command.encode() for command in commands])
 
     def on_read(self, name: NodeId) -> None:
-        """A linearizable read."""
+        """Request a linearizable read."""
         self._request(name, ReadRequested)
 
     def on_members(self, name: NodeId, *voters: NodeId) -> None:
-        """A change to these voters; names that begin with `+` are learners."""
+        """Change to these voters; names that begin with `+` are learners."""
         learners = tuple(voter[1:] for voter in voters if voter.startswith("+"))
         plain = tuple(voter for voter in voters if not voter.startswith("+"))
         wanted = Members(voters=plain, learners=learners)
         self._request(name, lambda tag: MembersProposed(tag, wanted))
 
     def on_transfer(self, name: NodeId, to: NodeId) -> None:
-        """A handing over of leadership."""
+        """Transfer leadership."""
         self._request(name, lambda tag: TransferRequested(tag, to))
 
     def _request(self, name: NodeId, make: Callable[[int], Any]) -> None:
@@ -358,7 +358,7 @@ def _selected(post: tuple[NodeId, NodeId, Message], what: tuple[str, ...]) -> bo
 
 
 def _run(entries: Entries) -> str:
-    """Entries in words: index, term, contents."""
+    """Format entries as index, term and contents."""
     words = []
     for entry in entries:
         match entry.kind:

@@ -87,8 +87,8 @@ def test_a_version_that_one_server_does_not_understand_is_refused(make_versioned
     assert [] == switches(group, "a")
 
 
-def test_a_server_that_has_not_said_what_it_understands_is_waited_for(make_versioned):
-    """A new leader knows nothing yet; nor does any of a learner that was just added."""
+def test_an_upgrade_needs_the_version_of_every_server(make_versioned):
+    """A new leader knows no versions yet, and no leader knows that of a new learner."""
     group = make_versioned(a=2, b=2, c=2)
     group.add("d", Members())
     group.step("a", MembersProposed(50, Members(voters=tuple("abc"), learners=("d",))))
@@ -172,7 +172,7 @@ def test_an_invalid_version_is_refused_when_it_is_decoded(payload):
 
 
 @pytest.mark.parametrize("version", [1, 7, VERSION_MAX])
-def test_what_a_server_understands_travels_with_its_answers(version):
+def test_replies_carry_the_supported_version(version):
     """The wire format carries every version up to the maximum."""
     reply = AppendReply(3, 4, None, 5, 2, version)
     assert reply == decode(encode(reply))

@@ -19,7 +19,7 @@ from quorum.testing import check_machine
 
 @define
 class Suspect:
-    """A machine with one honest command, and one for each way to go wrong."""
+    """A machine with one deterministic command, and one for each kind of mistake."""
 
     seen: list[Any] = field(factory=list)
     words: set[str] = field(factory=set)
@@ -57,7 +57,7 @@ def run(*payloads, first=1):
 
 
 class Shared:
-    """A machine whose state is the class's: a snapshot has nothing of it."""
+    """A machine whose state is a class attribute, which no snapshot contains."""
 
     total = 0
 
@@ -67,7 +67,7 @@ class Shared:
         return [Shared.total] * len(entries)
 
     def snapshot(self):
-        """Nothing."""
+        """Do nothing."""
         return b""
 
     def restore(self, snapshot):

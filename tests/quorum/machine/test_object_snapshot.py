@@ -73,7 +73,7 @@ UNSUPPORTED = [
 
 @pytest.mark.parametrize(("name", "value"), UNSUPPORTED)
 def test_a_value_that_would_change_is_rejected_with_its_field(name, value):
-    """When the machine is opened, and in each snapshot, small or large."""
+    """The check runs when the machine is opened, and for each snapshot of any size."""
     with pytest.raises(ConfigError, match=f"field `{name}"):
         Replicated(Shop(**{name: value}))
     for numbers in ([], LARGE):
@@ -93,7 +93,7 @@ def test_a_number_comes_back_as_it_was(price):
 
 
 def test_an_argument_that_no_snapshot_could_hold_is_rejected():
-    """Before anything is written."""
+    """The error comes before anything is written."""
     with pytest.raises(TypeError, match=r"`value.* is nested too deeply"):
         encode(Shop.store, nested(ARGUMENT_DEPTH_MAX + 1))
     with pytest.raises(TypeError, match="`recent` would arrive"):
@@ -101,7 +101,7 @@ def test_an_argument_that_no_snapshot_could_hold_is_rejected():
 
 
 async def test_a_state_that_grows_too_deep_keeps_its_log(autojump_clock):
-    """So it survives a restart, and a later command can repair it."""
+    """The state thus survives a restart, and a later command can repair it."""
     async with open_cluster(Shop, names=["a"], config=Config(tail_entries=0)) as cluster:
         await cluster.replicas["a"].do(Shop.wrap, 210)
         with pytest.raises(SnapshotFailed, match="anything"):
@@ -115,7 +115,7 @@ async def test_a_state_that_grows_too_deep_keeps_its_log(autojump_clock):
 
 
 async def test_bytes_that_are_no_commands_stop_no_server(autojump_clock):
-    """Also if they look like a call, or like a comparison of states."""
+    """This holds even if they look like a call, or like a comparison of states."""
     calls = [[1, 2], ["store", 5], ["store", {"value": nested(350)}]]
     payloads = [b"", MAGIC, MAGIC + b"\x01", MAGIC + b"\x81\x01", *map(cbor2.dumps, calls)]
     async with open_cluster(Shop) as cluster:

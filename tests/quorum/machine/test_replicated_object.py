@@ -63,12 +63,12 @@ class Basket:
 
     @command
     def keep(self, thing: Any) -> None:
-        """Anything that is plain."""
+        """Store any plain value."""
         self.anything = thing
 
     @command
     def expose(self) -> Any:
-        """A result that cannot be serialized."""
+        """Return a result that cannot be serialized."""
         return object()
 
 
@@ -95,7 +95,7 @@ def test_a_command_travels_with_its_types():
 
 
 def test_a_method_that_raises_is_a_failed_command():
-    """Like `CommandMachine`, and what follows is applied."""
+    """It behaves like `CommandMachine`, and later commands are applied."""
     machine = Replicated(Basket())
     refused, _ = machine.apply(log(encode(Basket.refuse), encode(Basket.keep, 1)))
 
@@ -153,11 +153,11 @@ async def fetch(self: object) -> None:
 
 
 def collect(self: object, *items: int) -> None:
-    """Take what has no names."""
+    """Take arguments that have no names."""
 
 
 def pay(self: object, amount: int) -> None:
-    """Take what has no default."""
+    """Take an argument that has no default."""
 
 
 @pytest.mark.parametrize(
@@ -344,7 +344,7 @@ def test_an_invalid_payload_stops_no_server():
 
 @define
 class Bank:
-    """A machine of two that are machines themselves."""
+    """A machine with two parts that have commands."""
 
     ours: Account = field(factory=Account)
     theirs: Account = field(factory=Account)
@@ -359,11 +359,11 @@ def test_parts_have_their_commands_in_the_log_of_the_whole():
 
 @define
 class Savings(Account):
-    """An account that has a way of its own to be paid."""
+    """An account that overrides `pay`."""
 
     @command
     def pay(self, amount: int, interest: int = 1) -> int:
-        """With interest."""
+        """Pay with interest."""
         return Account.pay(self, amount + interest)
 
 
@@ -416,7 +416,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
 
 
 def test_a_class_passes_the_simulator():
-    """Crashes, partitions, snapshots: every replica gives the same results."""
+    """Every replica gives the same results under crashes, partitions and snapshots."""
     for seed in range(3):
         report = run(
             seed,

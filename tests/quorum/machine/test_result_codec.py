@@ -50,7 +50,7 @@ def exactly(value):
 
 @settings(max_examples=100)
 @given(VALUES)
-def test_what_is_decoded_is_what_was_encoded(value):
+def test_values_round_trip(value):
     """Values, types and order survive at every level."""
     data = encode(value, bytes_max=1 << 20)
     assert exactly(value) == exactly(decode(data))
@@ -93,8 +93,8 @@ def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(data):
     ],
     ids=lambda value: str(value)[:12],
 )
-def test_what_is_not_plain_is_refused_by_name(value, name):
-    """A subclass would come back as something else; the rest has no bytes of its own."""
+def test_other_types_are_refused_by_name(value, name):
+    """A subclass would be decoded as its base class, and other types have no encoding."""
     with pytest.raises(ValueError, match=f"a {name} is not a plain value"):
         encode(value, bytes_max=1 << 20)
 
@@ -149,14 +149,14 @@ def test_containers_nest_to_a_limit():
         (b"d\2\0\0\0NTNF", "duplicate key"),
     ],
 )
-def test_what_no_encoder_writes_is_refused(data, reason):
+def test_invalid_encodings_are_refused(data, reason):
     """Each error gives its reason, and false lengths allocate nothing."""
     with pytest.raises(ValueError, match=reason):
         decode(data)
 
 
 def test_a_float_keeps_its_bits():
-    """The sign of zero, and what is not a number."""
+    """This includes the sign of zero and NaN."""
     for bits in (0x8000000000000000, 0x7FF8000000000001, 0xFFF0000000000000):
         (value,) = struct.unpack("<d", bits.to_bytes(8, "little"))
         back = decode(encode(value, bytes_max=9))

@@ -35,7 +35,7 @@ def test_a_command_is_what_went_into_the_envelope(session, numbers, command):
 
 
 def test_the_other_requests_have_their_fields_only():
-    """A time to live, an acknowledgement, or nothing at all."""
+    """They carry a TTL, an acknowledgement, or nothing."""
     assert (Request.OPEN, 0, 0, 0) == parse(open_request(250))
     assert 250 == parse_ttl(open_request(250))
     assert (Request.KEEP_ALIVE, 7, 0, 3) == parse(keep_alive_request(7, 3))

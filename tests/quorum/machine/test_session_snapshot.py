@@ -16,7 +16,7 @@ IMAGE = Image(LIMITS, 100, (ROW, Row(id=2, ttl_ms=100, heard=70, below=1, result
 
 
 def test_a_table_comes_back_with_what_follows_it():
-    """The machine's own snapshot, also an empty one."""
+    """The machine's own snapshot follows the table, and may be empty."""
     assert (IMAGE, b"rest") == unpack(pack(IMAGE) + b"rest")
     assert (Image(LIMITS, 0, ()), b"") == unpack(pack(Image(LIMITS, 0, ())))
 
@@ -50,7 +50,7 @@ def test_a_table_that_ends_early_is_refused():
         (evolve(ROW, results=((3, b"NN"),)), "follow the value"),
     ],
 )
-def test_a_table_that_no_machine_has_is_refused(row, reason):
+def test_an_inconsistent_table_is_refused(row, reason):
     """Each rule of the table is checked, so that what is restored can be worked with."""
     with pytest.raises(ValueError, match=reason):
         unpack(pack(evolve(IMAGE, rows=(row, IMAGE.rows[1]))))
@@ -66,7 +66,7 @@ def test_more_sessions_than_there_may_be_are_refused():
 @settings(max_examples=100)
 @given(st.integers(18, len(pack(IMAGE)) - 1), st.integers(1, 255))
 def test_a_changed_byte_makes_another_sound_table_or_none(position, change):
-    """Never an error of another kind, and never a table that has two encodings."""
+    """No other error is raised, and no table has two encodings."""
     data = bytearray(pack(IMAGE))
     data[position] ^= change
     try:

@@ -79,7 +79,7 @@ class Feed:
         self.now = 0
 
     def __call__(self, *payloads: bytes, after: int = 0) -> Any:
-        """Apply these as one run, so many milliseconds later; one result, or a list of several."""
+        """Advance the clock and apply these commands as one run; return the result or results."""
         self.now += after
         results = list(self.machine.apply(entries_of(self.next, payloads, self.now)))
         self.next += len(payloads)
@@ -237,7 +237,7 @@ def test_commands_without_an_envelope_pass_through(feed, sessions):
 
 
 def test_the_machine_gets_runs_and_indexes_as_in_the_log(feed, sessions):
-    """An entry that is not for the machine parts two runs, and nothing else does."""
+    """Only an entry that is not for the machine splits a run."""
     feed(open_request())
     new = [command_request(1, number, 1, b"%d" % number) for number in (1, 2, 3)]
     feed(new[0], b"plain", new[1], new[0], keep_alive_request(1, 1), new[2], b"last")
@@ -420,7 +420,7 @@ class Model:
 
 @st.composite
 def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
-    """Stamps and payloads: few sessions, few numbers, so that everything meets everything."""
+    """Draw logs with few sessions and sequence numbers, so that they often collide."""
     stamp = 0
     log: list[tuple[int, bytes]] = []
     numbers = st.integers(1, 6)
@@ -454,7 +454,7 @@ def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
 @settings(max_examples=100, deadline=None)
 @given(logs(), st.integers(0, 2**32))
 def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
-    """One by one, in any runs, and with any restores between: same results, same bytes."""
+    """Results and snapshots are equal for any run boundaries and any restores between them."""
     model, chance = Model(), Random(seed)
     expected = [model.apply(i, stamp, payload) for i, (stamp, payload) in enumerate(log, 1)]
     singly, cut = Sessions(Diary(), **LIMITS), Sessions(Diary(), **LIMITS)

@@ -1,4 +1,4 @@
-"""quorum.testing.LINK_CHECKS on both of our transports; and what they find in poor ones."""
+"""Runs `LINK_CHECKS` on both of our transports, and on faulty ones."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def tcp():
 @pytest.mark.parametrize("check", LINK_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("transport", [memory, lossy, tcp])
 async def test_our_links_pass(check, transport):
-    """The same checks that others run on theirs."""
+    """These are the checks that users run on their own transports."""
     await check(transport())
 
 
@@ -46,7 +46,7 @@ class Overtaking(MemoryLink):
 
 
 class Careless(MemoryLink):
-    """Takes a snapshot for sent, whatever became of it."""
+    """Reports every snapshot as sent, whatever its outcome."""
 
     async def send_snapshot(self, to, message, snapshot):
         with suppress(ConnectionError):

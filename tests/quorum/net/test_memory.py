@@ -48,7 +48,7 @@ async def test_without_delay_messages_arrive_at_once(autojump_clock, ends):
 
 
 async def test_a_delay_is_exact(autojump_clock, ends):
-    """By trio's clock, and order is kept when it changes."""
+    """It follows trio's clock, and messages keep their order when it changes."""
     network, mailboxes = ends
     begun = trio.current_time()
     network.delay = 2.0
@@ -93,15 +93,15 @@ async def test_a_message_to_an_unknown_server_is_lost(autojump_clock, ends):
 
 
 async def test_a_snapshot_is_announced_first(autojump_clock, ends):
-    """As `Link.send_snapshot` has it."""
+    """`Link.send_snapshot` requires this order."""
     network, mailboxes = ends
     message = InstallSnapshot(1, 1, SnapshotMark(5, 1))
     await network.link("ann").send_snapshot("bob", message, MemorySnapshot(b"state"))
     assert [message, b"state"] == [what for _, _, what in mailboxes["bob"].arrivals]
 
 
-async def test_what_travels_to_a_server_that_stops_is_lost(autojump_clock):
-    """A restarted server does not get the messages of its former life."""
+async def test_messages_to_a_server_that_stops_are_lost(autojump_clock):
+    """A restarted server does not get the messages from before its restart."""
     network, before, after = MemoryNetwork(delay=1.0), Mailbox(), Mailbox()
     async with trio.open_nursery() as nursery:
         await nursery.start(network.link("bob").run, before)

@@ -241,7 +241,7 @@ FRAMES = {
 
 @pytest.mark.parametrize("attack", FRAMES.values(), ids=FRAMES.keys())
 async def test_a_hostile_frame_ends_its_connection_only(nursery, attack, caplog):
-    """After a proper handshake: oversized, damaged, unknown, cut short."""
+    """After a valid handshake the frame is oversized, damaged, unknown or truncated."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
@@ -256,7 +256,7 @@ async def test_a_hostile_frame_ends_its_connection_only(nursery, attack, caplog)
     assert [("ann", TimeoutNow(1))] == mailbox.messages
 
 
-async def test_a_silent_caller_is_let_go(nursery, monkeypatch, caplog):
+async def test_a_silent_caller_is_disconnected(nursery, monkeypatch, caplog):
     """A connection without a Hello does not keep its place."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
     bob, _ = await open_links(nursery, "bob")
@@ -339,7 +339,7 @@ async def test_sending_on_a_broken_connection_is_harmless(nursery, pair):
 
 @pytest.mark.parametrize("size", [0, 1, (1 << 20) - 1, 1 << 20, (3 << 20) + 5])
 async def test_a_snapshot_arrives_whole(nursery, size):
-    """Its announcement first, as a message; then the bytes; then the receipt."""
+    """The announcement arrives first, then the data, and then the receipt."""
     ann, _ = await open_links(nursery, "ann")
     bob, mailbox = await open_links(nursery, "bob")
     ann.learn("bob", bob.address)
@@ -406,7 +406,7 @@ SNAPSHOTS = {
 
 @pytest.mark.parametrize("attack", SNAPSHOTS.values(), ids=SNAPSHOTS.keys())
 async def test_a_malformed_snapshot_is_refused(nursery, pair, attack):
-    """Chunks out of order, of another size, too many bytes, or an early end."""
+    """Chunks are out of order, have the wrong size, or end too late or too early."""
     ours, theirs = pair
     mailbox, problems = Mailbox(), []
 
@@ -426,7 +426,7 @@ async def test_a_malformed_snapshot_is_refused(nursery, pair, attack):
 
 @pytest.mark.parametrize("attack", [frame(encode(TimeoutNow(1))), START + chunk(0, 1, b"x")])
 async def test_a_snapshot_begins_with_its_announcement_alone(pair, attack):
-    """Then the receiver says where to begin."""
+    """The receiver then sends the resume offset."""
     ours, theirs = pair
     mailbox = Mailbox()
     await ours.send_all(attack)
@@ -436,7 +436,7 @@ async def test_a_snapshot_begins_with_its_announcement_alone(pair, attack):
 
 
 async def test_a_transfer_that_stalls_is_given_up(pair, monkeypatch):
-    """Either side: no chunk comes, no word where to begin, no receipt comes."""
+    """The timeout covers a missing chunk, resume offset or receipt."""
     monkeypatch.setattr(transfer, "STALL_MAX", 0.02)
     monkeypatch.setattr(transfer, "SAVE_MAX", 0.02)
     ours, theirs = pair
@@ -480,7 +480,7 @@ async def test_an_invalid_resume_offer_is_refused(pair):
 
 
 class Wire:
-    """A connection's way through the network: it can be cut after so many bytes, and it counts."""
+    """A proxy that counts bytes, and can cut the connection after a given number."""
 
     def __init__(self, target):
         self.target = target
@@ -534,8 +534,8 @@ async def test_an_interrupted_transfer_resumes(nursery):
     assert bob._resume_cache.kept is None
 
 
-async def test_what_is_left_of_another_snapshot_is_of_no_use(nursery):
-    """The same mark and other bytes, or another mark: it is sent from the beginning."""
+async def test_a_partial_copy_of_another_snapshot_is_not_resumed(nursery):
+    """If the bytes or the mark differ, the transfer starts from the beginning."""
     ann, _, wire, mailbox = await cut_transfer(nursery, Random(1).randbytes(3 << 20))
     message, other = InstallSnapshot(3, 10, MARK), Random(2).randbytes(3 << 20)
     await ann.send_snapshot("bob", message, MemorySnapshot(other))
@@ -600,7 +600,7 @@ async def test_a_handshake_works_byte_by_byte(nursery, pair):
 
 
 async def test_streams_can_come_from_a_listener_of_ones_own(nursery):
-    """So one port can serve several protocols, told apart by their first bytes."""
+    """One port can thus serve several protocols, which differ in their first bytes."""
     send_channel, receive_channel = trio.open_memory_channel(10)
 
     class Sorted(trio.abc.Listener[trio.SocketStream]):
@@ -668,7 +668,7 @@ async def start_over_tcp(cluster, addresses, *names):
 
 
 async def test_a_cluster_over_tcp_survives_its_leader(real_cluster):
-    """Elect, propose, stop the leader, go on, bring it back under the same address."""
+    """The cluster continues without its leader, which then returns at the same address."""
     cluster = real_cluster
     addresses = tcp(cluster)
     await start_over_tcp(cluster, addresses, "ann", "bob", "cem")
@@ -683,7 +683,7 @@ async def test_a_cluster_over_tcp_survives_its_leader(real_cluster):
 
 
 async def test_a_laggard_gets_a_snapshot_over_tcp(real_cluster):
-    """InstallSnapshot on a connection of its own."""
+    """The snapshot is sent on a separate connection."""
     cluster = real_cluster
     cluster.config = evolve(cluster.config, snapshot_entries=10, tail_entries=0)
     addresses = tcp(cluster)

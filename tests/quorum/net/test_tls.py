@@ -51,7 +51,7 @@ class Issuer:
         return self._tls(chain, issued.private_key_pem.bytes())
 
     def issue_uri(self, uri):
-        """A name that is no host name."""
+        """Issue a certificate whose name is a URI."""
         signer = serialization.load_pem_private_key(self.ours.private_key_pem.bytes(), None)
         assert isinstance(signer, ec.EllipticCurvePrivateKey)
         authority = x509.load_pem_x509_certificate(self.ours.cert_pem.bytes())
@@ -105,7 +105,7 @@ async def refusal(nursery, tls_ann, tls_bob, caplog):
 
 
 async def test_servers_with_their_names_certificates_talk(nursery, issuer):
-    """Messages in order both ways on one connection, and a snapshot on another."""
+    """Messages flow in order in both directions, and a snapshot uses another connection."""
     ann, answers = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     bob, mailbox = await open_links(nursery, "bob", tls=issuer.issue("bob", "bob.example.org"))
     ann.learn("bob", bob.address)
@@ -153,7 +153,7 @@ async def test_nothing_but_the_magic_is_readable(nursery, issuer):
 
 
 async def test_a_name_may_be_a_uri(nursery, issuer):
-    """For names that cannot be host names."""
+    """This allows server names that are not valid host names."""
     ann, _ = await open_links(nursery, "ann", tls=issuer.issue("ann"))
     name = "urn:quorum:bob_1"
     bob, mailbox = await open_links(nursery, name, tls=issuer.issue_uri(name))
@@ -198,7 +198,7 @@ async def test_a_servers_wrong_name_is_refused(nursery, issuer, caplog):
 
 @pytest.mark.parametrize("expired", ["ann", "bob"])
 async def test_an_expired_certificate_is_refused(nursery, issuer, caplog, expired):
-    """The caller's and the server's alike."""
+    """This holds for the caller's certificate and for the server's."""
     tls = {
         name: issuer.issue(name, until=NOW - DAY if name == expired else NOW + DAY)
         for name in ("ann", "bob")
@@ -236,7 +236,9 @@ async def test_a_caller_without_a_certificate_is_refused(nursery, issuer, caplog
 
 
 @pytest.mark.parametrize("start", [MAGIC[:2], MAGIC, MAGIC + b"\x16\x03\x01\x00"])
-async def test_a_caller_that_falls_silent_is_let_go(nursery, issuer, monkeypatch, caplog, start):
+async def test_a_caller_that_falls_silent_is_disconnected(
+    nursery, issuer, monkeypatch, caplog, start
+):
     """The timeout applies at every stage of the handshake."""
     monkeypatch.setattr(links, "HANDSHAKE_TIMEOUT", 0.05)
     bob, _ = await open_links(nursery, "bob", tls=issuer.issue("bob"))
@@ -271,7 +273,7 @@ async def test_damage_on_the_way_ends_the_connection(nursery, issuer, caplog):
 
 
 def test_files_that_do_not_fit_are_refused_at_once(issuer, tmp_path):
-    """Missing, mixed up, or encrypted: one error, and no question to a terminal."""
+    """Missing, mismatched or encrypted files raise an error, without a password prompt."""
     ann, bob = issuer.issue("ann"), issuer.issue("bob")
     encrypted = serialization.load_pem_private_key(ann.key.read_bytes(), None).private_bytes(
         serialization.Encoding.PEM,
@@ -286,7 +288,7 @@ def test_files_that_do_not_fit_are_refused_at_once(issuer, tmp_path):
 
 
 async def test_a_cluster_runs_over_tls(real_cluster, issuer):
-    """Elect, propose, lose the leader, go on."""
+    """The cluster elects a leader, commits, and survives the loss of that leader."""
     cluster = real_cluster
     addresses: dict[str, str] = {}
     cluster.make_link = lambda name: TcpLinks(

@@ -40,7 +40,7 @@ def founded(place: Path, members: Members | None) -> JournalStorage:
 
 
 async def test_a_cluster_is_founded_once(tmp_path: Path) -> None:
-    """The same members again, at new addresses, or none, are a restart; others are refused."""
+    """A restart may give the same members, with any addresses, or none. Others are refused."""
     for members in (FOUNDING, FOUNDING, None, Members(("n2", "n1"))):
         storage = founded(tmp_path, members)
         found = await storage.load()
@@ -76,7 +76,7 @@ async def test_bootstrap_members_are_ignored_after_a_change(tmp_path: Path, capl
     await storage.close()
 
 
-async def test_a_server_that_was_added_does_not_found_anything(tmp_path: Path) -> None:
+async def test_an_added_server_does_not_bootstrap(tmp_path: Path) -> None:
     """Its directory began without members; it is part of a cluster already."""
     storage = founded(tmp_path, None)
     await storage.load()
@@ -211,7 +211,7 @@ async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: st
 
 @pytest.mark.parametrize("operation", ["create", "write", "sync"])
 async def test_a_snapshot_that_comes_in_may_fail_and_leaves_nothing(operation: str) -> None:
-    """Each step says so in its way, and the journal goes on."""
+    """Each step reports the failure, and the journal continues."""
     disk = FaultyDisk()
     storage = journal(Path("/j"), disk=disk)
     await storage.load()
@@ -231,7 +231,7 @@ async def test_a_snapshot_that_comes_in_may_fail_and_leaves_nothing(operation: s
 
 
 async def test_a_large_snapshot_is_never_whole_in_memory(tmp_path: Path) -> None:
-    """64 MiB pass through a few."""
+    """A snapshot of 64 MiB needs only a few MiB of memory."""
     storage = JournalStorage(tmp_path, node="n1", cluster="test")
     await storage.load()
     chunk = Random(1).randbytes(CHUNK_BYTES)
@@ -287,7 +287,7 @@ async def test_a_start_that_fails_can_be_repeated(operation: str) -> None:
 
 
 async def test_an_error_names_the_file() -> None:
-    """One that was made by another user, for instance."""
+    """The file may belong to another user, for example."""
 
     def before(_operation: str, _number: int) -> None:
         raise PermissionError(errno.EACCES, "not yours", "/j/some-file")
@@ -408,7 +408,7 @@ async def test_closing_does_not_wait_for_ever(
 
 
 async def test_a_directory_does_not_grow() -> None:
-    """Writes, snapshots, received snapshots and restarts: the files stay few and small."""
+    """The files stay few and small through writes, snapshots and restarts."""
     disk, place = FaultyDisk(), Path("/j")
     storage, most, last = journal(place, disk=disk), 0, 0
     await storage.load()
@@ -439,7 +439,7 @@ async def test_a_directory_does_not_grow() -> None:
 async def test_a_large_write_goes_to_the_thread(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """However fast the disk is: its callers have work for the loop meanwhile."""
+    """This holds even on a fast disk, because the loop has other work meanwhile."""
     monkeypatch.setattr(journal_storage, "SHORT_SECONDS", 100.0)
     storage = JournalStorage(tmp_path, node="n1", cluster="test", sync=False)
     await storage.load()

@@ -1,4 +1,4 @@
-"""quorum.storage.record_bodies: what records say."""
+"""Tests of the encoding of journal record bodies."""
 
 from __future__ import annotations
 

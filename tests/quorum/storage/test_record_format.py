@@ -32,7 +32,7 @@ def chain(*bodies: bytes) -> tuple[bytes, ChainEnd, list[int]]:
 
 
 @given(st.binary(max_size=50), st.integers(0, 2**63), st.integers(0, 2**32 - 1))
-def test_read_undoes_seal(body: bytes, sequence: int, checksum: int) -> None:
+def test_a_record_round_trips(body: bytes, sequence: int, checksum: int) -> None:
     """A record comes back with its body and its place in the chain."""
     data, chain_end = pack_record([body], ChainEnd(sequence, checksum), file_size=77)
     record = read_record(b"before" + data + b"behind", 6)

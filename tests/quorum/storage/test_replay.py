@@ -22,7 +22,7 @@ PLACE = Path("/journal")
 
 @define
 class Model:
-    """The obvious way: one entry an index."""
+    """A simple model with one entry per index."""
 
     log: dict[int, Entry] = field(factory=dict)
     first: int = 1

@@ -11,7 +11,7 @@ from tests.quorum.conftest import Journal
 
 
 async def test_a_cluster_survives_what_is_done_to_it(autojump_clock):
-    """A lossy network, a leader that is cut off, one that stops and comes back."""
+    """The faults are a lossy network, an isolated leader and a restarted leader."""
     network = MemoryNetwork(delay=0.005, loss=0.2)
     async with open_cluster(Journal, network=network) as cluster:
         first = await cluster.leader()

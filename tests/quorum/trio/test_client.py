@@ -216,7 +216,7 @@ async def test_tls_admits_members_and_listed_clients_only(servers, tmp_path):
 
 
 async def test_the_command_line_changes_members_through_any_server(servers, capsys):
-    """Also through the server that it removes."""
+    """This includes the server that is being removed."""
     await servers.start("abc")
     await servers.start("d", join=True)
 

@@ -19,7 +19,7 @@ async def test_take_returns_all_events():
     assert [] == inbox.take()
 
 
-async def test_waiting_ends_with_news(autojump_clock):
+async def test_waiting_ends_with_an_event(autojump_clock):
     """An event or a call of `wake` ends the wait."""
     inbox = Inbox()
     for bring in (lambda: inbox.put(Applied(1)), inbox.wake):
@@ -31,7 +31,7 @@ async def test_waiting_ends_with_news(autojump_clock):
 
 
 async def test_waiting_ends_with_the_deadline(autojump_clock, nursery):
-    """A later one, an earlier one, one that has passed already."""
+    """The deadline may be later, earlier or already past."""
     inbox = Inbox()
     nursery.start_soon(inbox.run)
     begun = trio.current_time()
@@ -42,8 +42,8 @@ async def test_waiting_ends_with_the_deadline(autojump_clock, nursery):
         assert [] == inbox.take()
 
 
-async def test_a_deadline_that_moves_counts_as_it_stands(autojump_clock, nursery):
-    """Earlier or later than the one before: news came in between."""
+async def test_the_latest_deadline_counts(autojump_clock, nursery):
+    """The deadline may move earlier or later between two waits."""
     inbox = Inbox()
     nursery.start_soon(inbox.run)
     begun = trio.current_time()
@@ -60,7 +60,7 @@ async def test_a_deadline_that_moves_counts_as_it_stands(autojump_clock, nursery
         inbox.take()
 
 
-async def test_with_news_there_others_may_still_add_theirs(autojump_clock):
+async def test_other_tasks_can_add_to_a_pending_batch(autojump_clock):
     """`wait` yields once: tasks that are ready join the same batch."""
     inbox = Inbox()
 

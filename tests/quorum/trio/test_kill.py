@@ -133,7 +133,7 @@ class Node:
         self.waiting.clear()
 
     async def kill(self) -> None:
-        """SIGKILL, as a power cut is for the process."""
+        """Kill the process with SIGKILL."""
         assert self.process is not None
         assert self.process.returncode is None, f"{self.name} ended by itself"
         self.process.kill()
@@ -216,9 +216,9 @@ class Run:
                 await self.nodes[name].start(nursery)
 
     async def succeed(self, requests: int) -> None:
-        """Wait until so many further requests have succeeded."""
+        """Wait until this many further requests have succeeded."""
         goal = self.counts["append"] + self.counts["read"] + requests
-        while self.counts["append"] + self.counts["read"] < goal:  # noqa: ASYNC110
+        while self.counts["append"] + self.counts["read"] < goal:
             for node in self.nodes.values():
                 assert node.process.returncode is None, f"{node.name} ended by itself"
             await trio.sleep(0.01)

@@ -46,7 +46,7 @@ async def test_a_suspended_leader_does_not_trust_its_expired_lease(leader, autoj
 
 
 async def test_a_loop_of_lease_reads_lets_other_tasks_run(leader):
-    """So it can be cancelled, and heartbeats go on."""
+    """The loop can thus be cancelled, and heartbeats continue."""
     with trio.testing.assert_checkpoints():
         for _ in range(READS_MAX + 1):
             await leader.read_barrier(lease=True)

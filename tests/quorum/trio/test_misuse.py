@@ -29,28 +29,28 @@ from quorum import (
 
 
 class Awaited(CommandMachine):
-    """A machine that would like to wait."""
+    """A machine with an async method."""
 
     async def command(self, entry):
         """Wait."""
 
     def snapshot(self):
-        """Nothing."""
+        """Do nothing."""
         return b""
 
     def restore(self, snapshot):
-        """Nothing."""
+        """Do nothing."""
 
 
 class Forgetful:
     """A machine that cannot be restored."""
 
     def apply(self, entries):
-        """Nothing."""
+        """Do nothing."""
         return [None] * len(entries)
 
     def snapshot(self):
-        """Nothing."""
+        """Do nothing."""
         return b""
 
 
@@ -144,7 +144,7 @@ class Heavy(CommandMachine):
     """A machine whose snapshot takes long."""
 
     def command(self, entry):
-        """Nothing."""
+        """Do nothing."""
 
     def snapshot(self):
         """Take long."""
@@ -152,7 +152,7 @@ class Heavy(CommandMachine):
         return b""
 
     def restore(self, snapshot):
-        """Nothing."""
+        """Do nothing."""
 
 
 async def test_a_snapshot_that_takes_long_is_named_in_the_log(caplog, autojump_clock):
@@ -202,16 +202,16 @@ class Dice:
 
     @command
     def throw(self) -> None:
-        """Another number on every replica."""
+        """Produce a different number on every replica."""
         self.eyes = random.randrange(10**9)
 
     @command
     def rest(self) -> None:
-        """Nothing."""
+        """Do nothing."""
 
 
 async def test_servers_that_differ_stop_and_name_the_command(autojump_clock):
-    """In check mode, as soon as the command has its answer."""
+    """In check mode this happens as soon as the command has its result."""
     network, names, errors = MemoryNetwork(), ("ann", "bob", "cem"), []
 
     async def serve(name, *, task_status):

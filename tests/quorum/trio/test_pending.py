@@ -22,7 +22,7 @@ from quorum.trio.pending import Pending
 
 @pytest.fixture
 def pending():
-    """No requests yet."""
+    """An empty set of pending requests."""
     return Pending(Config())
 
 
@@ -59,8 +59,8 @@ def run_of(first, *terms):
     return entries, list(range(first, first + count))
 
 
-def test_what_was_asked_between_two_steps_is_one_event(pending):
-    """One `Proposed` for all proposals, one `ReadRequested` for all reads."""
+def test_requests_between_two_steps_form_one_event(pending):
+    """All proposals share one `Proposed`, and all reads one `ReadRequested`."""
     for command in (b"a", b"b"):
         pending.propose(command)
     pending.propose_many([b"c", b"d"])
@@ -106,8 +106,8 @@ def test_a_call_with_too_many_commands_is_the_callers_error(pending, monkeypatch
     assert 0 == len(pending)
 
 
-async def test_results_go_to_those_who_asked(pending, settle):
-    """By index, also when a run ends in the middle of a group, or of a call."""
+async def test_results_go_to_their_callers(pending, settle):
+    """They are matched by index, even if a run ends within a group or a call."""
     asked = [pending.propose(b"a"), pending.propose_many([b"b"] * 3), pending.propose(b"c")]
     outcomes = [await settle(waiter) for waiter in asked]
     event = gather_one(pending)
@@ -136,8 +136,8 @@ async def test_another_term_at_the_index_means_superseded(pending, settle):
     assert 0 == len(pending)
 
 
-async def test_two_lives_as_leader_do_not_mix_their_proposals(pending, settle):
-    """The same index admitted twice, in two terms: the term decides which of them happened."""
+async def test_two_terms_as_leader_do_not_mix_their_proposals(pending, settle):
+    """If an index is admitted in two terms, the applied entry's term decides."""
     old = [await settle(pending.propose(b"a")), await settle(pending.propose(b"b"))]
     pending.admit(gather_one(pending).tag, 10, 2)
     new = await settle(pending.propose(b"c"))
@@ -164,7 +164,7 @@ async def test_a_change_ends_with_the_configuration_that_is_not_joint(pending, s
     assert 0 == len(pending)
 
 
-async def test_answers_and_refusals_reach_everybody_in_the_group(pending, settle):
+async def test_answers_and_refusals_reach_the_whole_group(pending, settle):
     """Each gets an error of its own."""
     reads = [await settle(pending.read()) for _ in range(2)]
     pending.answer(gather_one(pending).tag, 42)
@@ -191,8 +191,8 @@ async def test_requests_covered_by_a_snapshot_are_indeterminate(pending, settle)
     assert [11] == second
 
 
-async def test_a_place_that_was_cut_off_is_decided_by_a_later_term_before_it(pending, settle):
-    """Terms never fall along a log: behind an entry of term 3 there is none of term 2."""
+async def test_a_later_term_at_an_earlier_index_supersedes_a_proposal(pending, settle):
+    """Terms never decrease along a log, so no entry of term 2 follows one of term 3."""
     cut = await settle(pending.propose(b"a"))
     pending.admit(gather_one(pending).tag, 10, 2)
     kept = await settle(pending.propose(b"b"))
@@ -206,8 +206,8 @@ async def test_a_place_that_was_cut_off_is_decided_by_a_later_term_before_it(pen
     assert [] == kept
 
 
-async def test_a_snapshot_of_a_later_term_decides_about_what_lies_behind_it(pending, settle):
-    """As an applied entry of that term would."""
+async def test_a_snapshot_of_a_later_term_supersedes_later_proposals(pending, settle):
+    """It has the same effect as an applied entry of that term."""
     cut = await settle(pending.propose(b"a"))
     pending.admit(gather_one(pending).tag, 10, 2)
     pending.skipped(9, 3)

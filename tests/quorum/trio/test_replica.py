@@ -55,12 +55,12 @@ class Counter:
 
     @command
     def hoard(self, size: int) -> bytes:
-        """Return much, or nothing, which is not what it says."""
+        """Return an oversized result, or one that contradicts the annotation."""
         self.total += 1
         return bytes(size) if size else None  # type: ignore[return-value]
 
     def above(self, limit: int) -> bool:
-        """A question."""
+        """Answer a query without changing the state."""
         return self.total > limit
 
 
@@ -128,7 +128,7 @@ async def replicas(nursery) -> list[Replica[Counter]]:
 async def test_any_server_takes_commands_and_reads(
     replicas: list[Replica[Counter]], autojump_clock
 ):
-    """Also before there is a leader; and type checkers know what comes back."""
+    """This works even before there is a leader, and the results are typed."""
     for replica in replicas:
         total = await replica.do(Counter.add, 5)
         assert_type(total, int)
@@ -163,7 +163,9 @@ async def test_a_command_whose_result_cannot_arrive_was_applied(replicas, autoju
     assert 1 == await replicas[0].read(lambda counter: counter.total)
 
 
-async def test_an_answer_that_is_lost_after_a_long_rest_leaves_no_doubt(nursery, autojump_clock):
+async def test_an_answer_that_is_lost_after_a_long_idle_time_leaves_no_doubt(
+    nursery, autojump_clock
+):
     """The old session may have ended meanwhile, so the command gets a new one."""
     cluster = Cluster(nursery, config=Config.wan())
     replicas = {name: await cluster.start(name) for name in NAMES}
@@ -180,8 +182,8 @@ async def test_an_answer_that_is_lost_after_a_long_rest_leaves_no_doubt(nursery,
     assert 2 == await replicas[follower].read(lambda counter: counter.total)
 
 
-async def test_what_is_read_is_a_copy(replicas, autojump_clock):
-    """Else a caller could change one replica and not the others."""
+async def test_reads_return_copies(replicas, autojump_clock):
+    """Otherwise a caller could change one replica and not the others."""
     await replicas[0].do(Counter.add, 5)
     numbers = await replicas[0].read(lambda counter: counter.numbers)
     numbers.append(6)
@@ -319,7 +321,7 @@ async def test_a_release_is_installed_server_by_server(nursery, autojump_clock):
 
 
 async def test_parts_are_used_like_the_whole(nursery, autojump_clock):
-    """Several machines in one log."""
+    """Several objects share one log."""
     cluster = Cluster(nursery, Pair)
     pairs: list[Replica[Pair]] = [await cluster.start(name) for name in NAMES]  # type: ignore[misc]
     left, right = pairs[0].part(lambda pair: pair.left), pairs[1].part(lambda pair: pair.right)

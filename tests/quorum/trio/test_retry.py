@@ -21,7 +21,7 @@ from quorum.trio.retry import FinalError, retry
 
 
 def attempts(*outcomes):
-    """A function that raises or returns one of these after the other, then the last for ever."""
+    """Return a function that raises or returns these in order, and repeats the last."""
     rest = list(outcomes)
 
     async def attempt():

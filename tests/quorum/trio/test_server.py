@@ -58,7 +58,7 @@ async def in_background(nursery, ask, *arguments):
 
 
 async def test_all_servers_name_the_same_leader(autojump_clock, cluster):
-    """Election Safety, as seen from outside."""
+    """This is Election Safety, as callers see it."""
     await cluster.start()
     leader = await cluster.leader()
     assert [leader.id] * 3 == [await server.wait_leader() for server in cluster.servers.values()]
@@ -175,7 +175,7 @@ async def test_a_forwarded_proposal_is_indeterminate_when_its_server_stops(autoj
 
 
 async def test_a_command_that_fails_raises_its_reason(autojump_clock, cluster):
-    """The machine said no, on every replica."""
+    """The state machine rejects it on every replica."""
     await cluster.start()
     leader = await cluster.leader()
     with pytest.raises(CommandFailed, match="no way"):
@@ -232,7 +232,7 @@ async def test_a_cancelled_proposal_leaves_no_trace_here(autojump_clock, cluster
 
 
 async def test_a_proposal_cancelled_at_once_affects_no_other(autojump_clock, cluster):
-    """Cancellation between the call and the next step of the core."""
+    """The cancellation comes between the call and the next step of the core."""
     await cluster.start()
     leader = await cluster.leader()
     with trio.CancelScope() as scope:
@@ -243,7 +243,7 @@ async def test_a_proposal_cancelled_at_once_affects_no_other(autojump_clock, clu
     assert b"y" == (await cluster.agree())[place - 1]
 
 
-async def test_too_many_waiting_callers_are_turned_away(autojump_clock, cluster):
+async def test_too_many_waiting_callers_are_refused(autojump_clock, cluster):
     """`pending_max` bounds the memory of a server whose majority is gone."""
     cluster.config = evolve(cluster.config, pending_max=2)
     await cluster.start()
@@ -330,7 +330,7 @@ async def test_a_proposal_survives_its_leaders_fall_when_it_was_replicated(autoj
 
 
 async def test_a_proposal_that_a_snapshot_covers_is_indeterminate(autojump_clock, cluster):
-    """The log that would tell its fate is gone; the caller has to look at the state."""
+    """The entry that would show its outcome is compacted, so the caller must read the state."""
     cluster.config = evolve(cluster.config, snapshot_entries=5, tail_entries=0)
     await cluster.start()
     leader = await cluster.leader()
@@ -348,7 +348,7 @@ async def test_a_proposal_that_a_snapshot_covers_is_indeterminate(autojump_clock
 
 
 async def test_a_leader_cut_off_for_long_gives_up_on_its_proposals(autojump_clock, cluster):
-    """After `DOUBT_TIMEOUTS` election timeouts without a verdict: Indeterminate, not silence."""
+    """After `DOUBT_TIMEOUTS` election timeouts its callers get `Indeterminate`."""
     await cluster.start()
     leader = await cluster.leader()
     cluster.network.isolate(leader.id)
@@ -468,7 +468,7 @@ async def test_role_changes_are_seen_in_order_and_the_last_is_not_missed(autojum
 
 
 async def test_a_server_can_be_added_and_another_removed(autojump_clock, cluster):
-    """Joint consensus end to end; the newcomer has all of the log."""
+    """The change uses joint consensus, and the new server gets the whole log."""
     await cluster.start()
     leader = await cluster.leader()
     await leader.propose(b"before")
@@ -577,7 +577,7 @@ async def test_snapshots_bring_a_laggard_up_to_date(autojump_clock, cluster):
 
 
 async def test_a_machine_that_breaks_stops_its_server(autojump_clock, machine):
-    """Its state can no longer be trusted; callers and the opener hear why."""
+    """Its state can no longer be trusted; callers and the opener get the reason."""
 
     def apply(entries):
         raise KeyError("broken")
@@ -656,7 +656,7 @@ async def test_a_machine_that_cannot_load_a_snapshot_stops_its_server(autojump_c
 
 
 async def test_a_link_that_fails_stops_its_server(autojump_clock, machine):
-    """Whatever it raises comes out of `open_server`; callers hear that the server is gone."""
+    """Whatever it raises comes out of `open_server`; callers learn that the server is gone."""
 
     class Cut(Exception):
         pass

@@ -69,11 +69,11 @@ class Cluster:
         self.machines: dict[str, Sessions] = {}
         self.storages: dict[str, MemoryStorage] = {}
         self.lose = 0
-        """How many answers to commands will be lost."""
+        """The number of answers to commands that will be lost."""
         self.before: deque[Exception] = deque()
-        """Errors for the next tries, that reach no server."""
+        """Errors for the next attempts, which reach no server."""
         self.out_of_reach = False
-        """Whether tries reach no server at all."""
+        """True if no attempt reaches a server."""
         self.tries: list[bytes] = []
         """Everything that was tried."""
         self._nursery = nursery
@@ -119,7 +119,7 @@ class Cluster:
             await trio.sleep(0.01)
 
     async def propose(self, request):
-        """One try at the leader, if there is one."""
+        """Make one attempt at the leader, if there is one."""
         self.tries.append(request)
         if self.before:
             raise self.before.popleft()
@@ -135,7 +135,7 @@ class Cluster:
         raise NotLeader(None)
 
     async def counts(self):
-        """Wait until all servers have applied all there is; how often each command was."""
+        """Wait until all servers have caught up; return how often each command was applied."""
         await (await self.leader()).read_barrier()
         while len({server.applied_index for server in self.servers.values()}) > 1:  # noqa: ASYNC110
             await trio.sleep(0.01)
@@ -175,7 +175,7 @@ async def test_a_command_is_applied_and_its_result_returned(autojump_clock, clus
 
 
 async def test_lost_answers_lead_to_retries_that_change_nothing(autojump_clock, cluster):
-    """The same number each time; results and refusals alike come back in the end."""
+    """Each retry has the same sequence number, and finally gets the result or the refusal."""
     await cluster.start()
     async with open_at(cluster) as session:
         cluster.lose = 3
@@ -286,7 +286,7 @@ async def test_a_command_is_applied_once_over_a_restart_of_all(autojump_clock, c
 async def test_commands_of_many_tasks_are_applied_once_each_whatever_gets_lost(
     autojump_clock, cluster
 ):
-    """More of them than the window holds; leaders come and go."""
+    """There are more commands than the window holds, and the leader changes."""
     await cluster.start()
     chance = Random(7)
     async with open_at(cluster) as session:
@@ -358,7 +358,7 @@ async def test_an_idle_session_is_kept_alive_and_a_busy_one_needs_nothing(autoju
         assert ("a", 1) == await session.propose(b"a")
 
 
-async def test_a_try_that_hangs_does_not_end_an_idle_session(autojump_clock, cluster):
+async def test_a_hanging_keepalive_does_not_end_an_idle_session(autojump_clock, cluster):
     """Another one is made in time: a server that is cut off may be silent for long."""
     await cluster.start()
     hangs = [True]

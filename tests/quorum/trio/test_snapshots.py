@@ -146,7 +146,7 @@ async def test_a_server_that_stops_does_not_wait_for_its_snapshot(make_storage):
 
 
 def breaks(commands: tuple[bytes, ...]) -> Iterator[bytes]:
-    """Half a snapshot."""
+    """Yield half a snapshot, then fail."""
     yield commands[0]
     raise KeyError("broken")
 
@@ -236,7 +236,7 @@ async def test_a_damaged_snapshot_is_replaced(tmp_path, autojump_clock):
 
 
 async def test_a_full_disk_in_the_middle_of_a_snapshot_stops_nothing(autojump_clock, caplog):
-    """The older snapshot and the log remain, it is said, and tried again when there is room."""
+    """The old snapshot and the log remain. The error is logged, and the server retries."""
     disk, full = FaultyDisk(), False
 
     def before(name: str, _: int) -> None:
@@ -286,7 +286,7 @@ async def test_a_snapshot_that_cannot_be_read_back_does_not_replace_the_log(
 
 
 async def test_a_caller_of_take_snapshot_is_answered_when_the_server_stops(machine, autojump_clock):
-    """Also while the snapshot is being saved."""
+    """This holds even while the snapshot is being saved."""
 
     class Stalled(MemoryStorage):
         async def save_snapshot(self, mark, data):

@@ -54,7 +54,7 @@ def record(name: str, incarnation: int = 0, health: Health = A) -> Peer:
 
 
 def version(name: str, incarnation: int, health: Health) -> Version:
-    """Make what is compared of a record."""
+    """Make the version of a record."""
     return version_of(record(name, incarnation, health))
 
 
@@ -67,14 +67,14 @@ def members_of(*peers: Peer) -> Members:
 
 
 def test_fingerprints_agree_whatever_the_order() -> None:
-    """The same members, learnt in another order."""
+    """Both lists have the same members, which were added in different orders."""
     a, b = record("a"), record("b", 3, S)
 
     assert fingerprint([a, b]) == fingerprint([b, a])
     assert len(fingerprint([])) == 16
 
 
-def test_fingerprints_tell_any_difference_among_the_living() -> None:
+def test_fingerprints_differ_if_live_members_differ() -> None:
     """A different name, incarnation or health changes it; dead and left members do not."""
     prints = [
         fingerprint(peers)
@@ -93,7 +93,7 @@ def test_fingerprints_tell_any_difference_among_the_living() -> None:
 
 
 def test_compare_gives_what_is_newer_and_asks_for_what_is_older() -> None:
-    """By the table of precedence; tombstones of the unknown are neither given nor asked for."""
+    """The precedence table decides. Tombstones of unknown members are not exchanged."""
     members = members_of(
         record("same"), record("newer", 2), record("older", 1), record("mine"), record("dead", 0, D)
     )
@@ -146,7 +146,7 @@ OTHER = Ping(7, "a", "me", b"0" * 16)
 
 
 def test_one_ping_in_an_interval_carries_our_fingerprint() -> None:
-    """At rest that is all that lists cost."""
+    """An idle cluster has no other anti-entropy traffic."""
     bench = Bench("a", config=CALM)
     sent = [e.message for e in only(Send, bench.run(100.0, dead=()))]
     pings = [message for message in sent if isinstance(message, Ping)]
@@ -190,7 +190,7 @@ def test_a_member_that_answers_over_streams_only_is_compared_with_over_a_stream(
 
 
 def test_a_digest_is_followed_by_a_push_of_the_difference() -> None:
-    """To the same address; the reply to it ends the exchange."""
+    """The push goes to the same address, and its reply ends the exchange."""
     bench = Bench("a", config=QUIET)
     (first,) = only(SendRequest, bench.hear(message=OTHER, source="a"))
     versions = (version("me", 0, A), version("x", 0, A))
@@ -214,7 +214,7 @@ def test_a_digest_that_shows_nothing_new_ends_the_exchange() -> None:
 
 
 def test_clocks_are_set_alike_in_both_directions() -> None:
-    """Members that differ in nothing else tell them: else a query of the slow one is too old."""
+    """Clocks are exchanged even without other differences, or a query could look too old."""
     slow, fast = Bench("b", config=QUIET), Bench("b", config=QUIET)
     fast.hear(Query(7, "z", 0, 1, "q", b"", address_of("z"), 1, acks=False, relays=0))
     for asker, other in ((slow, fast), (fast, slow)):
@@ -304,10 +304,10 @@ lists = st.dictionaries(
 
 @settings(max_examples=100, deadline=None)
 @given(lists, lists)
-def test_an_exchange_makes_two_lists_of_the_living_equal(
+def test_an_exchange_makes_the_live_members_of_two_lists_equal(
     left: dict[str, tuple[int, Health]], right: dict[str, tuple[int, Health]]
 ) -> None:
-    """Whatever the two believe before; and a second exchange finds nothing to do."""
+    """This holds for any two lists, and a second exchange finds nothing to do."""
     swims = []
     for name, peers in (("left", left), ("right", right)):
         swim = Swim(

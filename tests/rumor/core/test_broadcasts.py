@@ -19,7 +19,7 @@ def test_an_update_is_drawn_as_often_as_the_limit_says() -> None:
 
 
 def test_less_often_sent_goes_first_and_newest_among_equals() -> None:
-    """The least spread rumour has the first claim to the room."""
+    """The update with the fewest transmissions has priority."""
     backlog = Backlog()
     backlog.put("a", b"A")
     backlog.draw(1, 9)
@@ -49,7 +49,7 @@ def test_equal_updates_of_two_names_are_both_kept() -> None:
     assert backlog.draw(100, 1) == (b"same", b"same")
 
 
-def test_what_does_not_fit_waits() -> None:
+def test_an_update_that_does_not_fit_waits() -> None:
     """A long update is passed over for a shorter one, and stays queued."""
     backlog = Backlog()
     backlog.put("short", b"s")
@@ -59,7 +59,7 @@ def test_what_does_not_fit_waits() -> None:
     assert backlog.draw(50, 1) == (b"l" * 50,)
 
 
-def test_news_are_marked_as_fresh() -> None:
+def test_new_updates_are_marked() -> None:
     """The owner clears the marks; only new updates set them again."""
     backlog = Backlog()
     backlog.put("a", b"A", Priority.DEATH)
@@ -114,7 +114,7 @@ def test_a_leave_behind_a_thousand_deaths_is_sent_at_once() -> None:
 
 
 def flood(backlog: Backlog[str], number: int, *, without: Priority | None = None) -> None:
-    """Add something new to each rank, one byte long and named after its rank."""
+    """Add a one-byte item of each priority, named after that priority."""
     for rank in Priority:
         if rank is not without:
             backlog.put(f"{rank.name} {number}", b"%d" % rank, rank)
@@ -128,8 +128,8 @@ def test_the_more_urgent_goes_first_and_the_others_take_the_rest_of_the_datagram
     assert backlog.draw(5, 1) == (b"0", b"1", b"2", b"3", b"4")
 
 
-def test_each_rank_comes_first_in_its_turns() -> None:
-    """The amount of updates in other ranks does not matter."""
+def test_each_priority_comes_first_in_its_turns() -> None:
+    """The number of updates with other priorities does not matter."""
     backlog = Backlog[str]()
     drawn = []
     for number in range(2 * len(TURNS)):
@@ -140,8 +140,8 @@ def test_each_rank_comes_first_in_its_turns() -> None:
 
 
 @pytest.mark.parametrize("rank", Priority)
-def test_no_rank_starves_however_much_comes_of_the_others(rank: Priority) -> None:
-    """Its updates are done after so many datagrams as they would fill alone, for each turn."""
+def test_no_priority_starves(rank: Priority) -> None:
+    """Its share of the turns bounds the number of datagrams that its updates need."""
     backlog, limit, count = Backlog[str](), 4, 10
     for number in range(count):
         backlog.put(f"mine {number}", b"m", rank)
@@ -156,8 +156,8 @@ def test_no_rank_starves_however_much_comes_of_the_others(rank: Priority) -> Non
     assert datagrams >= (rounds - 1) * len(TURNS)
 
 
-def test_what_was_sent_often_enough_is_said_to_be_done() -> None:
-    """Until the owner empties the list; what was replaced or removed is not done."""
+def test_items_at_the_transmit_limit_are_listed_as_finished() -> None:
+    """They stay listed until the owner clears the list. Replaced or removed items are not."""
     backlog = Backlog[str]()
     for key in ("a", "b"):
         backlog.put(key, b"x")

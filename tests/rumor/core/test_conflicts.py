@@ -16,11 +16,11 @@ from rumor.testing.bench import Bench, address_of, gossip_in, notifications
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
 QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
-"""Nothing happens by itself, so that a test sees rumours only."""
+"""Settings without timers, so that a test sees only updates."""
 
 
 def test_a_name_used_twice_is_reported_and_the_first_owner_stays() -> None:
-    """One notification in each period, whatever the incarnation that the rival claims."""
+    """There is one notification per period, whatever incarnation the rival claims."""
     bench = Bench("x", config=QUIET)
     rival = ("10.9.9.9", 1)
     effects = [

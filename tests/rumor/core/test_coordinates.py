@@ -27,7 +27,7 @@ from tests.simulation.gossip.scenarios.coordinates import DRIFT_MAX, NETS, drift
 
 
 @pytest.mark.parametrize("net", NETS)
-def test_known_nets_are_found(net: str) -> None:
+def test_coordinates_converge_on_known_topologies(net: str) -> None:
     """After 1,000 measurements of each member, distances are near the truth.
 
     Serf's bounds, which the scenario asks of a median over many seeds, are allowed twice here.
@@ -55,7 +55,7 @@ def test_distances_are_symmetric_and_add_both_heights() -> None:
 
 
 def test_one_slow_answer_does_not_count() -> None:
-    """The median of three from one member does."""
+    """The median of three measurements counts instead."""
     steady, shaken = Vivaldi(Random(1)), Vivaldi(Random(1))
     other = evolve(ORIGIN, vector=(0.05, *[0.0] * 7))
     for round_trip in (0.05, 0.05, 0.05):
@@ -90,7 +90,7 @@ huge = st.builds(
 def test_the_point_stays_finite_whatever_is_measured(
     measured: list[tuple[Coordinate, float]],
 ) -> None:
-    """No number, none of infinity, no wrong count of dimensions, nothing too large gets in."""
+    """NaN, infinity, wrong dimensions and huge values are rejected."""
     node = Vivaldi(Random(1))
     for other, round_trip in measured:
         node.observe("a", other, round_trip)
@@ -146,7 +146,7 @@ def test_an_extreme_coordinate_is_ignored() -> None:
     assert bench.swim.coordinate == ORIGIN
 
 
-def test_pings_are_answered_with_our_place_and_relayed_acks_without() -> None:
+def test_only_direct_acks_carry_our_coordinate() -> None:
     """A relayed ack took a longer way than the one from us to its sender."""
     bench = Bench("a", config=CALM)
     (ack,) = [

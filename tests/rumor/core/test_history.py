@@ -19,7 +19,7 @@ events = st.builds(event, st.integers(0, 9), st.sampled_from("abc"), st.integers
 
 @settings(max_examples=100)
 @given(st.lists(events, max_size=60), st.integers(1, 8))
-def test_what_is_remembered_is_the_latest_and_nothing_is_new_twice(
+def test_the_history_keeps_the_latest_events_and_detects_duplicates(
     heard: list[UserEvent], count_max: int
 ) -> None:
     """The history keeps the greatest keys, in any order of arrival."""
@@ -35,7 +35,7 @@ def test_what_is_remembered_is_the_latest_and_nothing_is_new_twice(
     assert [one.key for one in memory.events] == list(memory.keys)
 
 
-def test_what_fell_out_is_not_new_and_not_asked_for() -> None:
+def test_dropped_events_are_neither_new_nor_requested() -> None:
     """An event older than the history may be a duplicate, so it is dropped."""
     memory = History[UserEvent]()
     for clock in (5, 6, 7):

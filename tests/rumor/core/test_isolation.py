@@ -14,7 +14,7 @@ SHORTEST = 4.0
 
 
 def isolated(*, seconds: float = 60.0) -> Bench:
-    """Make a member that knew `a` and `b`, and has received nothing for so long."""
+    """Make a member that knew `a` and `b`, and has received nothing for this long."""
     bench = Bench("a", "b", config=CALM)
     bench.run(seconds)
     return bench
@@ -32,7 +32,7 @@ def test_a_death_that_others_report_is_a_suspicion_first() -> None:
 
 
 def test_a_death_that_others_report_ends_a_suspicion_that_has_lasted_long_enough() -> None:
-    """So a crash is known to all as soon as one member is sure of it."""
+    """All members thus learn of a crash as soon as one declares it."""
     bench = Bench(*"abcdefgh", "x", config=CALM)
     bench.hear(Suspect("x", 0, "a"))
     bench.run(SHORTEST + 1, dead=())
@@ -95,7 +95,7 @@ def test_an_accusation_that_was_spread_is_not_withdrawn() -> None:
     assert Health.DEAD is bench.peer("a").health
 
 
-def test_suspects_have_their_time_again_after_an_isolation() -> None:
+def test_suspicion_timeouts_restart_after_an_isolation() -> None:
     """They could not refute while nothing arrived."""
     bench = Bench(*"abcdefgh", "x", config=CALM)
     bench.hear(*(Suspect("x", 0, name) for name in "abcd"))

@@ -51,7 +51,7 @@ def test_a_new_member_asks_all_seeds_for_the_whole_list() -> None:
 
 
 def test_a_join_is_completed_when_all_seeds_have_answered_or_failed() -> None:
-    """With the number of those that answered."""
+    """The result is the number of seeds that answered."""
     bench = Bench(config=QUIET)
     a, b, c = only(SendRequest, bench.join(*map(address_of, "abc"), tag=8))
     first = bench.step(ReplyReceived(a.ticket, Push((record("a"),))), RequestFailed(b.ticket))
@@ -86,7 +86,7 @@ def test_a_name_that_is_not_resolved_delays_no_other_seed() -> None:
 
 
 def test_the_next_address_of_a_seed_is_tried_when_one_fails() -> None:
-    """Until one answers; then the others are left alone."""
+    """Once an address answers, the remaining ones are not tried."""
     bench = Bench(config=QUIET)
     requests = only(SendRequest, bench.join(PODS, tag=8))
     tried = {request.to for request in requests}
@@ -141,7 +141,7 @@ def test_a_new_member_compares_its_list_with_its_next_ping() -> None:
 
 
 def test_a_member_that_is_alone_resolves_its_seeds_in_each_period() -> None:
-    """So it finds them when their names have new addresses."""
+    """It thus finds them when their names have new addresses."""
     bench = Bench(config=Config(exchange_interval=1e6, reconnect_interval=10.0))
     (first,) = only(SendRequest, bench.join(address_of("seed")))
     bench.step(RequestFailed(first.ticket))
@@ -166,7 +166,7 @@ def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> 
 
 
 def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> None:
-    """Each one by about one member in an interval."""
+    """About one member tries each of them in an interval."""
     config = Config(exchange_interval=1e6, reconnect_interval=10.0)
     tries = {}
     for others in (1, 20):
@@ -186,7 +186,7 @@ def test_failed_members_are_tried_again_whatever_the_size_of_the_cluster() -> No
 
 
 def test_living_and_departed_members_are_not_contacted() -> None:
-    """Neither through seeds."""
+    """They are not contacted through seeds either."""
     bench = Bench("a", "b", config=Config(exchange_interval=1e6, reconnect_interval=1.0))
     bench.hear(Leave("b", 0))
 

@@ -1,4 +1,4 @@
-"""Reminders: what gossip has left out is asked for."""
+"""Tests of lazy push, by which members request the events that gossip missed."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ QUERY = Query(8, "z", 0, 2, "load?", b"", address_of("z"), 9_000, acks=False, re
 
 
 def reminder_of(what: UserEvent | Query) -> IHave:
-    """Make the reminder of an event or a query."""
+    """Make the `IHave` for an event or a query."""
     return IHave(*what.key)
 
 
 def reminded(effects: list[Effect]) -> list[Send]:
-    """Keep the datagrams that carry a reminder."""
+    """Return the datagrams that carry an `IHave`."""
     return [
         send
         for send in only(Send, effects)
@@ -47,7 +47,7 @@ def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_wh
 
 
 def test_missed_events_are_requested_one_call_at_a_time() -> None:
-    """One request covers all missed events; after a failure the next reminder retries."""
+    """One request covers all missed events; after a failure the next `IHave` retries."""
     bench = Bench("a", config=QUIET)
     words = reminder_of(EVENT), reminder_of(QUERY)
     ping = Ping(1, "a", "me")
@@ -61,7 +61,7 @@ def test_missed_events_are_requested_one_call_at_a_time() -> None:
     assert meanwhile == []
 
 
-def test_what_was_heard_is_not_asked_for() -> None:
+def test_known_events_are_not_requested() -> None:
     """Announcements on messages without a named sender are ignored too."""
     bench = Bench("a", config=QUIET)
     stranger = bench.hear(reminder_of(EVENT), message=Gossip())
@@ -83,7 +83,7 @@ def test_the_answer_brings_events_and_queries() -> None:
     assert [effect.event for effect in only(Deliver, effects)] == [EVENT, QUERY]
 
 
-def test_nothing_is_mentioned_that_is_forgotten() -> None:
+def test_forgotten_events_are_not_announced() -> None:
     """A forgotten event could not be delivered on request."""
     bench = Bench("a", "b", config=evolve(QUIET, events_max=2))
     bench.hear(EVENT)

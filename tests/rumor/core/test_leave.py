@@ -19,7 +19,7 @@ def farewells(effects: list[Effect]) -> list[Send]:
     return [s for s in only(Send, effects) if isinstance(s.message, Ping)]
 
 
-def test_alone_one_leaves_at_once() -> None:
+def test_a_single_member_leaves_at_once() -> None:
     """There is no other member to notify."""
     bench = Bench(config=CALM)
 
@@ -47,7 +47,7 @@ def test_a_leave_completes_after_enough_acks() -> None:
 
 
 def test_lost_leave_messages_are_repeated_until_the_timeout() -> None:
-    """Every half second to members that have not confirmed; settled after five seconds."""
+    """They go to unconfirmed members every half second, for five seconds at most."""
     bench = Bench(*"abcdef", config=CALM)
     sends = farewells([*bench.step(LeaveRequested(1)), *bench.run(4.99)])
     settled = only(Completed, bench.run(5.01))
@@ -67,7 +67,7 @@ def test_two_members_need_one_confirmation() -> None:
 
 
 def test_every_call_to_leave_is_settled() -> None:
-    """A second while the first waits, and a third afterwards."""
+    """A second call comes while the first waits, and a third one afterwards."""
     bench = Bench("a", config=CALM)
     (send,) = farewells(bench.step(LeaveRequested(1)))
     assert isinstance(send.message, Ping)
@@ -118,8 +118,8 @@ def test_a_member_that_has_left_sends_no_probes_or_requests() -> None:
     assert (address_of("a"), Leave("me", 0)) in gossip_in(answer)
 
 
-def test_the_departed_is_known_to_have_left_and_is_never_reported_as_failed() -> None:
-    """Whatever is said of it afterwards, at its incarnation."""
+def test_a_member_that_left_is_never_reported_as_failed() -> None:
+    """No later update with its incarnation changes that."""
     bench = Bench("a", "x", config=CALM)
     effects = bench.hear(Leave("x", 0), Suspect("x", 0, "a"), Dead("x", 0, "a"))
     effects += bench.run(60, dead=("x",))

@@ -37,7 +37,7 @@ MATRIX = [
 def test_precedence_is_the_table_of_the_paper(
     arrives: Health, held: Health, wins: tuple[bool, bool, bool]
 ) -> None:
-    """All sixteen pairs, with the arriving incarnation below, at and above the held one."""
+    """The test covers all sixteen pairs, with a lower, equal and higher incarnation."""
     peer = Peer("x", ("10.0.0.1", 1), 5, held, accuser="y")
 
     assert wins == tuple(supersedes(i, arrives, held=peer) for i in (4, 5, 6))
@@ -70,7 +70,7 @@ def members_of(*names: str) -> Members:
     return members
 
 
-def test_the_dead_do_not_count() -> None:
+def test_dead_members_do_not_count() -> None:
     """The formulas count only live members, so 900 dead ones do not slow down 100."""
     members = members_of(*map(str, range(999)))
     for name in map(str, range(900)):
@@ -116,7 +116,7 @@ def test_a_sample_is_fair() -> None:
 
 
 def successor_of(members: Members) -> str | None:
-    """Whom this member tells by the ring."""
+    """Return this member's successor in the ring."""
     return None if members.successor is None else members.successor.name
 
 
@@ -158,8 +158,8 @@ def test_a_member_that_returns_from_the_dead_is_no_longer_dead() -> None:
     assert (members.dead_names(), members.live_names()) == ([], ["a"])
 
 
-def test_the_weight_of_a_list_follows_its_changes() -> None:
-    """It is the sum over all records, whatever happened since it was asked for."""
+def test_the_hash_sum_of_a_list_follows_its_changes() -> None:
+    """It always equals the sum over all records."""
     members, random = members_of(*map(str, range(9))), Random(1)
     for incarnation in range(200):
         name = str(random.randrange(9))
@@ -171,7 +171,7 @@ def test_the_weight_of_a_list_follows_its_changes() -> None:
             assert members.hash_sum == sum(map(record_hash, members))
 
 
-def test_the_forgotten_leave_no_trace() -> None:
+def test_reaped_members_leave_no_trace() -> None:
     """No record, death or slot of a reaped member remains."""
     members = members_of("a", "b")
     members.put(peer("a", D), 1.0)

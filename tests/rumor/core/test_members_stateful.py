@@ -57,7 +57,7 @@ STEPS: dict[Health | None, set[type[Notification]]] = {
 
 
 class MembersMachine(RuleBasedStateMachine):
-    """Rumours in any order; the list keeps the greatest, and the events rebuild the list."""
+    """Applies updates in any order, and compares the list and its events with the model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -69,14 +69,14 @@ class MembersMachine(RuleBasedStateMachine):
         self.mine = 0
 
     def hear(self, update: Update, statement: tuple[int, Health]) -> None:
-        """Give one rumour to the list and to the model."""
+        """Give one update to the list and to the model."""
         held = self.model.get(update.name)
         if (held is None and statement[1] is A) or (held is not None and statement > held):
             self.model[update.name] = statement
         self.receive(update)
 
     def receive(self, update: Update) -> None:
-        """Give one rumour to the list only."""
+        """Give one update to the list only."""
         self.follow(self.swim.step([Received(("10.0.0.1", 1), Gossip(), (update,))], now=self.now))
 
     def follow(self, effects: list[Effect]) -> None:
@@ -99,7 +99,7 @@ class MembersMachine(RuleBasedStateMachine):
 
     @rule(name=names, number=numbers)
     def dead(self, name: Name, number: int) -> None:
-        """Others declare a member dead: we suspect it, unless we hold it dead as well."""
+        """Others declare a member dead; we suspect it unless we already list it as dead."""
         held = self.model.get(name)
         if held is not None and (number, D) > held:
             self.model[name] = (number, D) if held[1] is D else max(held, (number, S))
@@ -129,7 +129,7 @@ class MembersMachine(RuleBasedStateMachine):
 
     @invariant()
     def list_is_the_model(self) -> None:
-        """For each name the greatest statement, whatever the order they came in."""
+        """Each name has its highest-precedence update, whatever the order of arrival."""
         held = {n: (p.incarnation, p.health) for n, p in self.swim.members.items() if n != "me"}
 
         assert held == self.model

@@ -81,7 +81,7 @@ def test_4_1_an_update_is_passed_on_at_most_lambda_log_n_times() -> None:
 
 
 def test_4_1_updates_passed_on_fewer_times_are_preferred() -> None:
-    """§4.1: the younger rumour goes first when a message has no room for all."""
+    """§4.1: the newer update goes first when a message has no room for all."""
     bench = Bench(*(f"n{i}" for i in range(60)), config=CALM)
     bench.run(30, dead=())
     bench.hear(*(alive(f"old{i}", 0, b"m" * 500) for i in range(4)))
@@ -127,7 +127,7 @@ def test_4_2_an_alive_of_the_same_incarnation_does_not_clear_a_suspicion() -> No
 
 
 def test_4_2_a_suspicion_that_is_not_refuted_is_confirmed() -> None:
-    """§4.2: after the timeout the member is declared faulty, and others are told."""
+    """§4.2: after the timeout the member is declared faulty, and that is disseminated."""
     bench = Bench("a", "b", config=CALM)
     effects = bench.run(12.0, dead=("a",))
 

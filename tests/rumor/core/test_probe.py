@@ -58,7 +58,7 @@ def test_each_period_probes_one_member_in_turn() -> None:
     assert len(set(rounds)) > 5
 
 
-def test_a_newcomer_gets_a_random_place_in_the_round() -> None:
+def test_a_new_member_gets_a_random_place_in_the_round() -> None:
     """Over many seeds it is probed early, late, and in between."""
     places = Counter[int]()
     for seed in range(200):
@@ -72,7 +72,7 @@ def test_a_newcomer_gets_a_random_place_in_the_round() -> None:
     assert min(places[i] for i in range(8)) > 5
 
 
-def test_the_departed_and_the_dead_are_not_probed() -> None:
+def test_left_and_dead_members_are_not_probed() -> None:
     """They are passed over in the round."""
     bench = Bench("a", "b", config=CALM)
     bench.hear(Leave("b", 0))
@@ -80,8 +80,8 @@ def test_the_departed_and_the_dead_are_not_probed() -> None:
     assert {ping.target for ping in pings(bench.run(20, dead=()))} == {"a"}
 
 
-def test_an_answer_in_time_is_no_news() -> None:
-    """All answer: no suspicion, no request for help, local health stays well."""
+def test_a_timely_ack_changes_nothing() -> None:
+    """There is no suspicion and no indirect probe, and local health stays at 0."""
     bench = Bench(*"abcd", config=CALM)
     effects = bench.run(60, dead=())
 
@@ -90,7 +90,7 @@ def test_an_answer_in_time_is_no_news() -> None:
 
 
 def test_silence_is_probed_through_helpers_and_then_suspected() -> None:
-    """Half a second, then k others are asked; at the end of the period, suspicion."""
+    """After half a second k helpers are asked. At the end of the period it is suspected."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     start = bench.now
@@ -120,7 +120,7 @@ def test_a_target_that_moves_while_it_is_asked_is_not_suspected() -> None:
 
 
 def test_an_ack_by_way_of_a_helper_saves_the_target() -> None:
-    """At the last moment, from anywhere, with our own number and the target's name."""
+    """The ack may come late and from any address, if sequence number and name match."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     start = bench.now
@@ -141,8 +141,8 @@ def test_an_ack_counts_only_with_the_right_number_and_name(ack: str) -> None:
     assert notifications(bench.run(bench.now + 1.0)) == [Suspected(bench.peer(ping.target), "me")]
 
 
-def test_a_paused_process_hears_its_acks_before_it_accuses() -> None:
-    """Five seconds late, with the ack in the same batch: no suspicion."""
+def test_a_paused_process_handles_its_acks_before_it_accuses() -> None:
+    """The step is five seconds late, but the ack in the same batch prevents a suspicion."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     ack = Received(address_of(ping.target), Ack(ping.sequence, ping.target))
@@ -166,7 +166,7 @@ def test_a_paused_process_does_not_accuse_before_helpers_had_their_time() -> Non
 
 @pytest.mark.parametrize(("nacks", "score"), [(0, 4), (1, 3), (2, 2), (3, 1)])
 def test_a_failed_probe_and_each_missing_nack_worsen_local_health(nacks: int, score: int) -> None:
-    """Helpers that say "I am here" exonerate us; only those asked count, and each once."""
+    """A nack shows that our link works. Each helper that was asked counts once."""
     bench = Bench(*"abcdef", config=CALM)
     ping = until_ping(bench)
     start = bench.now
@@ -194,8 +194,8 @@ def test_bad_local_health_stretches_interval_and_timeout() -> None:
 
 
 @pytest.mark.parametrize("buddy", [True, False])
-def test_the_suspect_is_told_on_the_ping_itself(buddy: bool) -> None:
-    """Lifeguard's buddy system, even when the backlog has long forgotten; unless switched off."""
+def test_the_suspect_gets_the_suspicion_with_the_ping(buddy: bool) -> None:
+    """If the buddy system is on, this holds even after the update has left the backlog."""
     bench = Bench("a", config=evolve(CALM, buddy=buddy))
     bench.run(0.01)
     bench.hear(Suspect("a", 0, "y"))
@@ -254,7 +254,7 @@ def test_a_helper_relays_the_ack_under_the_askers_number() -> None:
 
 
 def test_a_helper_sends_its_nack_at_80_percent_and_the_ack_still_later() -> None:
-    """At 0.4 of 0.5 seconds, in time for an asker whose period ends 0.5 s after it asked."""
+    """The nack leaves after 0.4 s, in time for a requester that waits for 0.5 s."""
     bench, ping = helper_with(REQUEST)
     early = bench.run(0.39)
     nack = bench.run(0.41)
@@ -307,7 +307,7 @@ def until_stream_ping(bench: Bench) -> tuple[Ping, SendRequest]:
 
 
 def test_a_silent_target_is_asked_over_a_stream_too() -> None:
-    """At its own address, by its own name, when the helpers are asked."""
+    """The stream ping uses its address and name, and starts with the indirect probes."""
     bench = Bench("a", config=CALM)
     _, exchange = until_stream_ping(bench)
 
@@ -315,7 +315,7 @@ def test_a_silent_target_is_asked_over_a_stream_too() -> None:
 
 
 def test_an_answer_over_the_stream_spares_the_target() -> None:
-    """No suspicion; it is counted, and our health stays as it was."""
+    """It is not suspected. The answer is counted, and local health is unchanged."""
     bench = Bench("a", config=CALM)
     _, exchange = until_stream_ping(bench)
     effects = bench.step(ReplyReceived(exchange.ticket, StreamAck("a")))
@@ -329,7 +329,7 @@ def test_an_answer_over_the_stream_spares_the_target() -> None:
 
 @pytest.mark.parametrize("answer", [StreamAck("b"), Same(), None, "late"])
 def test_any_other_answer_over_the_stream_does_not_count(answer: StreamAck | Same | str) -> None:
-    """Another name at its address, another reply, none, or one after the period."""
+    """This covers another name, another reply, no reply and a late reply."""
     bench = Bench("a", config=CALM)
     ping, exchange = until_stream_ping(bench)
     if isinstance(answer, StreamAck | Same):
@@ -353,7 +353,7 @@ def test_a_stream_ping_is_answered_with_the_name() -> None:
 
 
 def test_the_stream_can_be_left_out() -> None:
-    """As in the paper."""
+    """The probe then works as in the paper."""
     bench = Bench("a", config=evolve(CALM, stream_probe=False))
     until_ping(bench)
 

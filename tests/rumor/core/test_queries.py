@@ -74,7 +74,7 @@ def sequence_of(effects: list[Any]) -> int:
 
 
 def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
-    """On the clock of the events: after an event at 7 it stands at 8."""
+    """Queries share the events' Lamport clock: after an event at 7 the query has 8."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(foreign(clock=7))
     effects = bench.step(ASK)
@@ -92,7 +92,7 @@ def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
     ("members", "seconds"), [(5, 3.2), (10, 6.4), (50, 6.4), (100, 9.6), (1_000, 12.8)]
 )
 def test_a_query_is_open_as_long_as_serfs(members: int, seconds: float) -> None:
-    """0.2 s of gossip interval, times 16, times the digits of n + 1: Serf's table."""
+    """The time is 16 gossip intervals times ceil(log10(n + 1)), as in Serf."""
     assert query_time(16, 0.2, members) == pytest.approx(seconds)
 
 
@@ -126,7 +126,7 @@ def test_a_query_that_is_ended_early_completes_at_once() -> None:
 
 
 def test_a_query_is_delivered_once_passed_on_and_acknowledged_if_asked() -> None:
-    """However often it comes; the acknowledgement goes to the address in the query."""
+    """Duplicates are ignored. The acknowledgement goes to the address in the query."""
     bench = Bench("a", "b", config=QUIET)
     effects = [*bench.hear(foreign(acks=True)), *bench.hear(foreign(acks=True))]
 
@@ -138,7 +138,7 @@ def test_a_query_is_delivered_once_passed_on_and_acknowledged_if_asked() -> None
 
 
 def test_an_answer_goes_to_the_asker_and_by_way_of_others_if_asked() -> None:
-    """Never by way of the asker itself; and our own answer to ourselves stays at home."""
+    """The origin is never a relay, and an answer to our own query is not sent."""
     bench = Bench("a", "b", "c", "z", config=QUIET)
     query = foreign(relays=2)
     bench.hear(query)
@@ -158,7 +158,7 @@ def test_an_answer_goes_to_the_asker_and_by_way_of_others_if_asked() -> None:
 
 
 def test_relays_serve_members_only() -> None:
-    """Passed on to a member that lives, taken if it is for us, dropped for strangers."""
+    """An answer is relayed to a live member, accepted if it is for us, or else dropped."""
     bench = Bench("a", config=QUIET)
     number = sequence_of(bench.step(ASK))
     answer = QueryAnswer(number, "b", b"1")
@@ -244,8 +244,8 @@ def test_answers_are_bounded() -> None:
     assert bench.swim.statistics().refused == 1
 
 
-def test_old_queries_and_leaping_clocks_are_no_news() -> None:
-    """Not after it fell out of the memory, not from before our own restart."""
+def test_old_queries_and_leaping_clocks_are_ignored() -> None:
+    """This covers queries that have left the history, and those from before our restart."""
     bench = Bench("a", config=evolve(QUIET, events_max=2))
     first = foreign(clock=1)
     for clock in (1, 2, 3):
@@ -260,7 +260,7 @@ def test_old_queries_and_leaping_clocks_are_no_news() -> None:
         assert len(only(Deliver, effects)) == news
 
 
-def test_the_first_query_of_a_newcomer_is_heard() -> None:
+def test_the_first_query_of_a_new_member_is_delivered() -> None:
     """It uses the cluster's Lamport clock, so its query does not look too old."""
     old, new = Bench("b", config=evolve(QUIET, events_max=2)), Bench(config=QUIET, seed=2)
     for clock in range(1, 9):
@@ -274,7 +274,7 @@ def test_the_first_query_of_a_newcomer_is_heard() -> None:
 
 
 def test_the_largest_query_and_answer_fit_into_the_smallest_datagram() -> None:
-    """With every option on: keys, the longest names, an answer on a detour."""
+    """The test uses encryption, the longest names and a relayed answer."""
     name, address = "n" * NAME_BYTES_MAX, ("1111:" * 7 + "1111", 65_535)
     room = DATAGRAM_BYTES_MIN - ENVELOPE_BYTES_MAX - OVERHEAD_BYTES
     largest = Query(
@@ -313,10 +313,10 @@ def test_an_answer_by_way_of_a_suspect_keeps_to_the_size_of_datagrams() -> None:
     st.lists(st.tuples(st.text(max_size=40), st.text(max_size=40)), max_size=20),
     st.binary(max_size=512),
 )
-def test_the_weight_bounds_the_bytes(
+def test_the_size_of_a_query_bounds_its_bytes(
     names: list[str], tags: list[tuple[str, str]], payload: bytes
 ) -> None:
-    """A query takes 96 bytes more than its weight at most, whatever its filters."""
+    """An encoded query exceeds its `size` by at most 96 bytes, whatever its filters."""
     address = ("1111:" * 7 + "1111", 65_535)
     query = Query(
         *(NATURAL_MAX, "z", NATURAL_MAX, NATURAL_MAX, "q", payload, address, NATURAL_MAX, True, 8),

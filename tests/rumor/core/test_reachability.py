@@ -84,7 +84,7 @@ def test_answers_by_stream_only_are_reported_once() -> None:
 
 
 def test_answers_by_helpers_only_are_reported() -> None:
-    """Each of two members is behind the other."""
+    """Each of two members is reachable only through the other."""
     bench = three()
     told = [n for _ in range(2 * INDIRECT_MIN) for n in notifications(probe(bench, way="relayed"))]
 
@@ -92,8 +92,8 @@ def test_answers_by_helpers_only_are_reported() -> None:
     assert {n.member.name for n in told} == {"a", "b"}
 
 
-def test_a_straight_answer_between_begins_the_count_anew() -> None:
-    """Lost datagrams are no cut link."""
+def test_a_direct_answer_resets_the_count() -> None:
+    """A few lost datagrams do not mean that the link is cut."""
     bench = two()
     for way in ("stream", "stream", "straight") * 5:
         assert notifications(probe(bench, way=way)) == []
@@ -101,7 +101,7 @@ def test_a_straight_answer_between_begins_the_count_anew() -> None:
 
 @pytest.mark.parametrize("end", [Failed, Left])
 def test_a_member_that_is_dead_or_gone_is_not_unreachable_any_more(end: type[Notification]) -> None:
-    """The count begins anew with the next life."""
+    """The count restarts when the member returns."""
     bench = two()
     for _ in range(INDIRECT_MIN):
         probe(bench, way="stream")
@@ -145,7 +145,7 @@ def test_a_quarter_of_an_hour_without_one_link_is_reported_once_by_each_end() ->
 
 
 def test_lost_probes_are_counted_until_they_are_old() -> None:
-    """Also where direct answers come in between."""
+    """This holds even where direct answers come in between."""
     bench = two()
     for way in ("stream", "straight", "stream"):
         probe(bench, way=way)

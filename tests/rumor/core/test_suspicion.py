@@ -20,7 +20,7 @@ from rumor.core.suspicion import (
 def test_timeout_falls_with_the_logarithm_of_confirmations(
     confirmations: int, expected: int, elapsed: float, remaining: float
 ) -> None:
-    """Between 2 and 30 seconds, the table that memberlist's users know."""
+    """The values between 2 and 30 seconds are those of memberlist."""
     assert pytest.approx(remaining) == timeout(confirmations, expected, 2, 30) - elapsed
 
 
@@ -42,7 +42,7 @@ def test_without_possible_confirmations_the_timeout_is_the_shortest() -> None:
     [(0, 1), (1, 1), (5, 1), (10, 1), (50, 1.698), (100, 2), (500, 2.698), (1000, 3)],
 )
 def test_suspicion_time_grows_with_the_logarithm_of_members(members: int, factor: float) -> None:
-    """Three times the logarithm to base ten, in probe intervals, but never less than three."""
+    """The time is 3 * max(1, log10(members)) probe intervals."""
     assert pytest.approx(3 * factor * 2) == suspicion_time(3, members, 2)
 
 
@@ -50,7 +50,7 @@ def test_suspicion_time_grows_with_the_logarithm_of_members(members: int, factor
     ("members", "limit"), [(0, 0), (1, 3), (9, 3), (10, 6), (99, 6), (100, 9), (1000, 12)]
 )
 def test_transmit_limit_grows_with_the_digits_of_members(members: int, limit: int) -> None:
-    """Lambda times the logarithm to base ten of members + 1, rounded up."""
+    """The limit is lambda * ceil(log10(members + 1))."""
     assert limit == transmit_limit(3, members)
 
 
@@ -63,7 +63,7 @@ def test_exchanges_become_rarer_in_large_clusters(members: int, scale: int) -> N
 
 
 def test_each_accuser_counts_once() -> None:
-    """Neither the first accuser nor one who repeats himself confirms anything."""
+    """Neither the first accuser nor a repeated one is a confirmation."""
     suspicion = Suspicion(0, started=100, shortest=2, longest=30, expected=3)
 
     assert [suspicion.confirm(name) for name in ("a", "a", "b", "b", "c", "d", "e")] == [

@@ -1,4 +1,4 @@
-"""The machine as a whole."""
+"""Tests of the `Swim` state machine as a whole."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ from rumor.wire.fields import NATURAL_MAX
 
 
 def test_a_new_member_knows_itself() -> None:
-    """Alive, with a deadline in the first second."""
+    """It is alive, and has a deadline within the first second."""
     bench = Bench()
 
     assert dict(bench.swim.members) == {"me": Peer("me", address_of("me"))}
@@ -81,7 +81,7 @@ def test_the_member_list_cannot_be_written_from_outside() -> None:
         Peer("x", ("10.0.0.1", 1), health=Health.DEAD),
     ],
 )
-def test_nonsense_about_oneself_is_a_bug_of_the_caller(me: Peer) -> None:
+def test_an_invalid_own_record_is_a_bug_of_the_caller(me: Peer) -> None:
     """The core asserts; the driver checks before."""
     with pytest.raises(AssertionError):
         Swim(me, Config(), now=0.0, random=Random(1), encode=encode)
@@ -214,15 +214,15 @@ def play(history: list[tuple[float, list[Event]]], *, leaves: bool) -> list[list
 
 @settings(max_examples=100, deadline=None)
 @given(histories, st.booleans())
-def test_whatever_happens_nothing_breaks_and_it_happens_again_the_same(
+def test_any_input_is_handled_deterministically(
     history: list[tuple[float, list[Event]]], leaves: bool
 ) -> None:
-    """No input raises; our own record stays ours; the same history gives the same orders."""
+    """No input raises or changes our own record, and equal inputs give equal effects."""
     assert play(history, leaves=leaves) == play(history, leaves=leaves)
 
 
-def test_an_alive_for_ourselves_at_the_same_number_is_no_news() -> None:
-    """It is our own word coming back."""
+def test_our_own_alive_at_the_same_incarnation_is_ignored() -> None:
+    """It is our own update, which gossip has brought back."""
     bench = Bench("a")
     bench.run(30, dead=())
 

@@ -38,7 +38,7 @@ from rumor.wire.fields import NATURAL_MAX
 A, S, D, L = Health.ALIVE, Health.SUSPECT, Health.DEAD, Health.LEFT
 
 QUIET = Config(probe_interval=1e6, probe_timeout=1.0, exchange_interval=1e6, reconnect_interval=1e6)
-"""Nothing happens by itself, so that a test sees rumours only."""
+"""Settings without timers, so that a test sees only updates."""
 
 FAILS = None
 """In place of an update: `x` fails, and its time to refute passes."""
@@ -132,7 +132,7 @@ def test_a_newer_suspicion_starts_afresh() -> None:
 
 @pytest.mark.parametrize(("accusers", "dies"), [("a", 24.0), ("ab", 14.0), ("abcd", 4.0)])
 def test_a_suspect_dies_sooner_the_more_accuse_it(accusers: str, dies: float) -> None:
-    """Alone: six times the shortest; with one of three confirmations half way; then the least."""
+    """The timeout falls from six times the minimum to the minimum over three confirmations."""
     bench = Bench(*"abcdefgh", "x", config=evolve(QUIET, probe_interval=1.0, probe_timeout=0.5))
     effects = bench.hear(*(Suspect("x", 0, n) for n in accusers))
     before = [
@@ -144,7 +144,7 @@ def test_a_suspect_dies_sooner_the_more_accuse_it(accusers: str, dies: float) ->
     assert [type(n) for n in after] == [Failed]
 
 
-def test_suspicion_times_count_the_living_only() -> None:
+def test_suspicion_times_count_live_members_only() -> None:
     """After nine hundred of a thousand died, a suspicion lasts as it does among a hundred."""
     names = [f"n{i:03}" for i in range(999)]
     bench = Bench(*names, config=evolve(QUIET, suspicion_confirmations=0, probe_interval=1.0,
@@ -220,7 +220,7 @@ def test_refuting_thrice_leaves_one_update_queued() -> None:
     assert bench.swim.statistics().backlog == 1
 
 
-def test_a_restarted_member_is_told_what_it_has_to_beat() -> None:
+def test_a_restarted_member_learns_the_incarnation_to_beat() -> None:
     """A member that died at 100 restarts at 1, learns of its death, and returns with 101."""
     bench = Bench("a", config=QUIET)
     bench.hear(alive("x", 100))
@@ -236,7 +236,7 @@ def test_a_restarted_member_is_told_what_it_has_to_beat() -> None:
 
 
 @pytest.mark.parametrize("newer", [alive("x", 1), Leave("x", 0)])
-def test_an_accuser_is_told_what_it_has_missed(newer: Update) -> None:
+def test_an_accuser_gets_the_update_that_it_missed(newer: Update) -> None:
     """An old accusation is answered with the refutation or leave, once in a period."""
     bench = Bench("y", config=QUIET)
     bench.hear(alive("x"), newer)
@@ -248,7 +248,7 @@ def test_an_accuser_is_told_what_it_has_missed(newer: Update) -> None:
     assert again == []
 
 
-def test_an_earlier_life_at_our_address_is_outbid() -> None:
+def test_an_earlier_process_at_our_address_is_overridden() -> None:
     """An Alive from before our restart has a larger incarnation, so we raise ours."""
     bench = Bench("a", config=QUIET, meta=b"new")
     bench.hear(alive("me", 7, b"old"))
@@ -270,7 +270,7 @@ def test_new_metadata_is_a_new_incarnation() -> None:
     assert again == []
 
 
-def test_news_start_on_their_way_at_once() -> None:
+def test_new_updates_are_sent_at_once() -> None:
     """A suspicion is sent to `gossip_nodes` members in the very step that learns of it."""
     bench = Bench(*"abcdefgh", config=QUIET)
     bench.run(100)
@@ -280,7 +280,7 @@ def test_news_start_on_their_way_at_once() -> None:
     assert len({send.to for send in only(Send, effects)}) == 3
 
 
-def test_a_newcomer_is_always_sent_to_the_successor() -> None:
+def test_a_new_member_is_always_sent_to_the_successor() -> None:
     """The other receivers are random, and the successor gets it only once."""
     bench = Bench(*"abcdopqr", config=QUIET)
     bench.run(100)
@@ -293,7 +293,7 @@ def test_a_newcomer_is_always_sent_to_the_successor() -> None:
 
 
 def test_each_update_is_sent_as_often_as_the_limit_says() -> None:
-    """Four times two for ten members and more; then the deadline is far away."""
+    """With ten members it is sent 4 * 2 times, and then the gossip timer stops."""
     bench = Bench(*"abcdefghij", config=QUIET)
     bench.run(100)
     effects = [*bench.hear(alive("x")), *bench.run(200)]
@@ -346,7 +346,7 @@ def test_suspect_alive_suspect_in_one_instant_leaves_one_timer() -> None:
     assert len([key for key in bench.swim._state.schedule._due if key[1] == "x"]) == 1
 
 
-def test_an_accuser_in_an_exchange_counts_once_however_often_it_is_told() -> None:
+def test_an_accuser_in_exchanges_counts_once() -> None:
     """Ten exchanges that carry one member's suspicion are one accusation."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
     record = Peer("x", address_of("x"), 0, S, accuser="a")
@@ -357,7 +357,7 @@ def test_an_accuser_in_an_exchange_counts_once_however_often_it_is_told() -> Non
 
 
 def test_a_death_reported_in_an_exchange_leaves_time_to_refute() -> None:
-    """News from the other side of a healed partition suspect, and do not kill."""
+    """A death from the other side of a healed partition only causes a suspicion."""
     bench = Bench(*"abcdefgh", "x", config=QUIET)
     record = Peer("x", address_of("x"), 0, D, accuser="a")
     effects = bench.step(RequestReceived(1, Push((record,))))
@@ -366,7 +366,7 @@ def test_a_death_reported_in_an_exchange_leaves_time_to_refute() -> None:
 
 
 def test_a_death_reported_in_an_exchange_confirms_a_death() -> None:
-    """If we hold the member dead ourselves, nothing is softened: no flapping."""
+    """A member that we already list as dead stays dead, so it does not flap."""
     bench = Bench("a", "x", config=QUIET)
     bench.fail("x")
     effects = bench.step(RequestReceived(1, Push((Peer("x", address_of("x"), 4, D, accuser="a"),))))
@@ -376,7 +376,7 @@ def test_a_death_reported_in_an_exchange_confirms_a_death() -> None:
 
 
 def test_a_death_of_ours_reported_in_an_exchange_is_refuted_in_the_answer() -> None:
-    """The one who holds us dead gets our new incarnation on the same stream."""
+    """The member that lists us as dead gets our new incarnation on the same stream."""
     bench = Bench("a", config=QUIET)
     record = Peer("me", address_of("me"), 6, D, accuser="a")
     (answer,) = only(SendReply, bench.step(RequestReceived(1, Push((record,)))))
@@ -395,8 +395,8 @@ def test_members_are_limited() -> None:
     )
 
 
-def test_a_newcomer_takes_the_place_of_one_that_is_gone() -> None:
-    """However many come and go within a tombstone's time, the list is bounded and open."""
+def test_a_new_member_replaces_a_tombstone() -> None:
+    """Under any churn the list stays bounded, and still accepts new members."""
     bench = Bench("a", config=evolve(QUIET, members_max=4, tombstone_time=2e6))
     for number in range(200):
         bench.hear(alive(f"x{number}"))
@@ -408,8 +408,8 @@ def test_a_newcomer_takes_the_place_of_one_that_is_gone() -> None:
     assert list(bench.swim.members) == ["me", "a"]
 
 
-def test_news_are_sent_again_soon_to_those_whom_the_first_round_left_out() -> None:
-    """A quarter of the interval later, to as many; then at the ordinary pace."""
+def test_new_updates_are_repeated_soon() -> None:
+    """They are sent again after a quarter of the interval, and then at the usual pace."""
     config = Config(probe_interval=100.0, exchange_interval=1000.0)
     bench = Bench(*[f"n{k}" for k in range(20)], config=config)
     bench.run(10.0)
@@ -440,8 +440,8 @@ def test_news_are_sent_again_soon_to_those_whom_the_first_round_left_out() -> No
         (Suspect("suspect", 0, "a"), Priority.SUSPICION),
     ],
 )
-def test_news_are_ranked_by_what_they_change(word: Update, rank: Priority) -> None:
-    """The same word may be more urgent to one member than to another."""
+def test_the_priority_of_an_update_depends_on_its_effect(word: Update, rank: Priority) -> None:
+    """The same update may be more urgent at one member than at another."""
     bench = Bench("a", "b", "c", "suspect", "dead", config=QUIET)
     bench.fail("dead")
     bench.hear(Suspect("suspect", 0, "b"))
@@ -453,8 +453,8 @@ def test_news_are_ranked_by_what_they_change(word: Update, rank: Priority) -> No
     assert [each for each in Priority if backlog.count(each)] == [rank]
 
 
-def test_a_refutation_behind_thousands_of_events_is_heard_in_time() -> None:
-    """All that waits is taken before the clock is looked at, so its place in it does not matter."""
+def test_a_refutation_behind_thousands_of_events_counts_in_time() -> None:
+    """All queued events are handled before the timers, so its position does not matter."""
     bench = Bench("a", "b", "c", "d", config=QUIET)
     bench.hear(Suspect("a", 0, "b"))
     noise = [UserEvent(i, "z", 0, i, "noise", b"x" * 512) for i in range(1, 3_000)]

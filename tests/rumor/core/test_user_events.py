@@ -43,8 +43,8 @@ def foreign(clock: int = 1, sequence: int = 1, payload: bytes = b"x") -> UserEve
     return UserEvent(clock, "z", 0, sequence, "deploy", payload)
 
 
-def test_a_user_event_is_sent_at_once_and_delivered_at_home() -> None:
-    """With the clock one further, and a few members as the first to know."""
+def test_a_user_event_is_sent_at_once_and_delivered_locally() -> None:
+    """The clock advances by one, and a few members get the event immediately."""
     bench = Bench("a", "b", config=QUIET)
     bench.hear(foreign(clock=7))
     effects = bench.step(BroadcastRequested(3, "deploy", b"v2"))
@@ -59,7 +59,7 @@ def test_a_user_event_is_sent_at_once_and_delivered_at_home() -> None:
 
 
 def test_an_event_is_delivered_once_and_passed_on() -> None:
-    """However often it comes."""
+    """Duplicates are ignored."""
     bench = Bench("a", "b", config=QUIET)
     effects = [*bench.hear(foreign()), *bench.hear(foreign()), *bench.hear(foreign())]
 
@@ -68,7 +68,7 @@ def test_an_event_is_delivered_once_and_passed_on() -> None:
 
 
 def test_two_equal_events_are_two_events() -> None:
-    """Said twice by us, or by another one; and by another life of the same member."""
+    """They may come from us, from another member, or from a restarted member."""
     bench = Bench("a", config=QUIET)
     mine = [
         *delivered(bench.step(BroadcastRequested(1, "deploy", b""))),
@@ -105,8 +105,8 @@ def test_too_many_events_are_refused_until_some_have_left() -> None:
     assert Completed(9, 1) in bench.step(BroadcastRequested(9, "x", b""))
 
 
-def test_news_of_members_do_not_starve_events() -> None:
-    """With more news than datagrams can hold, an event is sent its full number of times.
+def test_member_updates_do_not_starve_events() -> None:
+    """Even with a full backlog of updates, an event is sent its full number of times.
 
     It is the first in one datagram of four, so that takes at most four datagrams for each.
     """
@@ -126,8 +126,8 @@ def test_news_of_members_do_not_starve_events() -> None:
     assert told_times >= limit - 3  # three left with the first step
 
 
-def test_events_do_not_starve_news_of_members() -> None:
-    """With more events than datagrams can hold, three in four begin with news of members."""
+def test_events_do_not_starve_member_updates() -> None:
+    """Even with a full backlog of events, three datagrams in four begin with updates."""
     bench = Bench("a", "b", config=evolve(QUIET, events_max=512))
     bench.run(30.0)
     flood = [foreign(sequence=i, payload=b"x" * 512) for i in range(200)]
@@ -143,7 +143,7 @@ def test_events_do_not_starve_news_of_members() -> None:
 def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -> None:
     """A backlog of events that is full all the time takes one datagram of four, no more.
 
-    So the word has been sent as often as the limit says after at most two of three datagrams more.
+    So an urgent update reaches its transmit limit within a bounded number of datagrams.
     """
     bench = Bench("a", "b", "c", "d", "x", config=QUIET)
     bench.fail("x")
@@ -166,7 +166,7 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
 
 
 def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
-    """To a newcomer at once, to others by comparing keys; then both are the same."""
+    """A new member gets them at once, and other members by comparing keys."""
     old, new = Bench("x", config=QUIET), Bench(config=QUIET, seed=2)
     old.hear(foreign(clock=2, sequence=2), foreign(clock=1, sequence=1))
     (join,) = only(SendRequest, new.join(address_of("x")))
@@ -180,7 +180,7 @@ def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:
 
 
 def test_events_that_one_side_has_missed_are_found_by_an_exchange() -> None:
-    """Both ways, by their keys; afterwards there is nothing to exchange."""
+    """Keys are compared in both directions, and afterwards nothing differs."""
     one, two = Bench("b", config=QUIET), Bench("b", config=QUIET, seed=2)
     one.hear(foreign(sequence=1), foreign(sequence=2))
     two.hear(foreign(sequence=2), foreign(sequence=3))

@@ -60,7 +60,7 @@ def open_port(clock: Clock) -> OpenPort:
 
 @pytest.fixture
 def network() -> MemoryNetwork:
-    """Give memory only, for what takes long or needs faults."""
+    """An in-memory network, for tests that take long or need faults."""
     return MemoryNetwork(Random(1))
 
 
@@ -185,7 +185,7 @@ async def test_a_leaving_member_is_reported_as_left(clock: Clock, open_port: Ope
 async def test_a_crashed_member_is_suspected_and_then_failed(
     clock: Clock, open_port: OpenPort
 ) -> None:
-    """Within the time of a probe and a suspicion."""
+    """This happens within the time of a probe and a suspicion."""
     async with cluster(2, open_port) as agents, agents[0].subscribe() as events:
         async with open_agent("x", seeds=[agents[0].address], config=FAST, open_port=open_port):
             await until(events, Joined, "x")
@@ -198,7 +198,7 @@ async def test_a_crashed_member_is_suspected_and_then_failed(
 async def test_datagrams_of_others_are_dropped_and_counted(
     clock: Clock, open_port: OpenPort
 ) -> None:
-    """Noise, and another cluster's words, change nothing."""
+    """Random bytes and another cluster's messages change nothing."""
     port = await open_port(("127.0.0.1", 0))
     gossip = [encode(Suspect("a", 9, "z")), encode(Leave("a", 9))]
     async with open_agent("a", config=FAST, open_port=open_port) as a:
@@ -221,7 +221,7 @@ async def test_datagrams_of_others_are_dropped_and_counted(
 async def test_streams_of_others_are_closed_and_counted(
     clock: Clock, open_port: OpenPort, data: bytes
 ) -> None:
-    """Wrong beginning, early end, a promise of four gigabytes, noise."""
+    """This covers wrong magic, an early end, a length of four gigabytes and random bytes."""
     port = await open_port(("127.0.0.1", 0))
     async with open_agent("a", config=FAST, open_port=open_port) as a:
         stream = await port.dial(a.address)
@@ -253,7 +253,7 @@ async def test_another_cluster_cannot_be_joined(clock: Clock, open_port: OpenPor
 async def test_an_exception_in_the_body_comes_out_as_it_is(
     clock: Clock, open_port: OpenPort
 ) -> None:
-    """Not wrapped in a group; and the address is free again."""
+    """It is not wrapped in a group, and the address is free again."""
     with pytest.raises(KeyError, match="mine"):  # noqa: PT012  # the body is what is tested
         async with open_agent("a", config=FAST, open_port=open_port) as a:
             address = a.address
@@ -297,7 +297,7 @@ async def test_a_healed_partition_becomes_one_cluster(
 async def test_a_failed_member_is_dismissed_by_any_other(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """All hold it to have left; one that lives, or is unknown, is not dismissed."""
+    """All members list it as left. A live or unknown member is not dismissed."""
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         seeds = [agents[0].address]
         async with open_agent("x", seeds=seeds, config=FAST, open_port=network.open_port):
@@ -314,7 +314,7 @@ async def test_a_failed_member_is_dismissed_by_any_other(
 async def test_a_member_that_is_dismissed_and_lives_comes_back(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """It was cut off; when it hears what is said of it, it denies it."""
+    """It was only isolated, and refutes the leave when it learns of it."""
     async with cluster(4, network.open_port) as agents:
         *rest, lone = agents
         network.cut([lone.address])
@@ -360,7 +360,7 @@ async def test_a_join_reaches_nearly_all_of_fifty_at_once_and_the_rest_soon(
     autojump_clock: Clock,
     network: MemoryNetwork,
 ) -> None:
-    """By gossip, which leaves one out once in a while, and by push-pull, which does not."""
+    """Gossip occasionally misses a member, which push-pull then repairs."""
     config = Config.lan()
     async with (
         cluster(50, network.open_port, config) as agents,
@@ -375,7 +375,7 @@ async def test_a_join_reaches_nearly_all_of_fifty_at_once_and_the_rest_soon(
 async def test_a_failed_member_that_restarts_is_back_at_once(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """With the same name and address, and an incarnation above the one it died with."""
+    """It has the same name and address, and a higher incarnation than at its death."""
     address = ("127.0.0.1", 9_999)
     async with cluster(3, network.open_port) as agents, agents[0].subscribe() as events:
         seeds = [agents[1].address]
@@ -489,8 +489,8 @@ async def test_a_subscription_begins_with_the_members_as_they_stand(
         ]
 
 
-async def test_a_slow_reader_is_told_how_much_it_lost() -> None:
-    """First what was kept, then the number, then what happens from there on."""
+async def test_a_slow_reader_learns_how_many_events_it_lost() -> None:
+    """It gets the kept events, then the number of lost ones, and then new events."""
     events: Sequence[Any] = [f"event {i}" for i in range(7)]
     subscription = Subscription(events[:1], events_max=2)
     for event in events[1:6]:
@@ -522,7 +522,7 @@ async def test_subscriptions_end_with_the_agent(
 async def test_pending_calls_fail_when_the_agent_closes(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
-    """Also a task that is not of the agent's block, and so is not cancelled with it."""
+    """This includes calls from tasks outside the agent's block."""
     told: list[bool] = []
 
     async def leave(agent: Agent) -> None:
@@ -555,7 +555,7 @@ async def test_pending_calls_fail_when_the_agent_closes(
     ],
 )
 async def test_invalid_arguments_are_refused(arguments: dict[str, Any], match: str) -> None:
-    """Before anything is opened."""
+    """The error comes before anything is opened."""
     with pytest.raises(ConfigError, match=match):
         async with open_agent(**arguments):
             pytest.fail("opened")
@@ -589,7 +589,7 @@ def has_ipv6() -> bool:
 
 
 async def test_members_may_have_addresses_of_ipv6() -> None:
-    """They join by a stream, and hear news by datagrams."""
+    """They join over a stream, and receive updates in datagrams."""
     if not has_ipv6():
         pytest.skip("this machine has no IPv6")
     async with (

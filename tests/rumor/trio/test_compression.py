@@ -17,7 +17,7 @@ Clock = trio.testing.MockClock
 
 
 async def boot(*, compression: bool, keyring: Keyring | None) -> int:
-    """Boot fifteen members with much to say of themselves; return the bytes that all sent."""
+    """Start fifteen members with large metadata; return the bytes that they sent."""
     network = MemoryNetwork()
     async with AsyncExitStack() as stack:
         agents: list[Agent] = []

@@ -184,7 +184,7 @@ async def test_partitions_with_one_name_in_common_heal_and_report_it(
 async def test_when_one_of_two_owners_goes_the_other_is_known_to_all(
     autojump_clock: Clock, town: Town, *, farewell: bool
 ) -> None:
-    """Dead or departed: the survivor has the name everywhere, and the reports end."""
+    """Whether it died or left, the survivor has the name everywhere and the reports end."""
     first, others = await settle(town)
     owner = await town.start("x", first)
     await trio.sleep(10)

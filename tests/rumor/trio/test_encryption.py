@@ -69,7 +69,7 @@ def all_alive(agents: list[Agent]) -> bool:
 
 
 async def test_agents_with_the_same_key_find_each_other(clock: Clock, open_port: OpenPort) -> None:
-    """By streams and datagrams, news included; nothing of it can be read on the way."""
+    """Streams and datagrams work, and none of them is readable on the network."""
     async with cluster([Keyring(OLD) for _ in range(3)], open_port) as agents:
         await agents[2].set_meta({"k": "v"})
         await eventually(lambda: all(dict(a.members["n2"].meta) == {"k": "v"} for a in agents))
@@ -120,7 +120,7 @@ async def test_plain_datagrams_and_streams_are_refused_and_counted(
 
 
 async def test_no_agent_is_suspected_while_the_key_is_changed(autojump_clock: Clock) -> None:
-    """Three rounds, agent by agent, seconds apart, in a cluster that goes on probing."""
+    """The three steps run agent by agent, seconds apart, while probing continues."""
     rings = [Keyring(OLD) for _ in range(4)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
         steps: list[Callable[[Keyring], None]] = [
@@ -170,7 +170,7 @@ class SnapshotWriter:
         return len(heard)
 
 
-async def test_recordings_of_a_whole_life_change_nothing(autojump_clock: Clock) -> None:
+async def test_replayed_datagrams_change_nothing(autojump_clock: Clock) -> None:
     """A member stays alive if its old leave message is replayed after its return."""
     recorder = SnapshotWriter()
     rings = [Keyring(OLD) for _ in range(3)]
@@ -195,7 +195,7 @@ async def test_recordings_of_a_whole_life_change_nothing(autojump_clock: Clock) 
             assert all(a.statistics().datagrams_replayed > 5 for a in agents)
 
 
-async def test_a_restarted_agent_is_heard_within_a_second(autojump_clock: Clock) -> None:
+async def test_a_restarted_agent_is_accepted_within_a_second(autojump_clock: Clock) -> None:
     """This works without a leave and without seeds, in both directions."""
     network = MemoryNetwork()
     address = ("127.0.0.1", 9_999)
@@ -260,7 +260,7 @@ async def test_a_member_whose_datagrams_come_from_another_port_is_one_like_any(
 
 
 async def test_datagrams_keep_to_their_size_with_everything_sealed(autojump_clock: Clock) -> None:
-    """Metadata at its limit, more updates than fit: nothing is larger than the setting says."""
+    """With the largest metadata and a full backlog, no datagram exceeds the limit."""
     recorder = SnapshotWriter()
     config = Config(datagram_bytes_max=1_232)
     async with cluster([Keyring(OLD) for _ in range(8)], recorder.open_port, config) as agents:
@@ -274,7 +274,7 @@ async def test_datagrams_keep_to_their_size_with_everything_sealed(autojump_cloc
 
 
 @pytest.mark.parametrize(("keyring", "lines"), [(None, 1), (Keyring(OLD), 0)])
-async def test_doing_without_keys_is_said_once(
+async def test_missing_keys_are_logged_once(
     autojump_clock: Clock,
     caplog: pytest.LogCaptureFixture,
     keyring: Keyring | None,

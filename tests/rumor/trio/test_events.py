@@ -23,7 +23,7 @@ from rumor.trio.memory import MemoryNetwork
 
 
 async def read(events: Subscription, seconds: float) -> list[tuple[str, bytes]]:
-    """Read user events for so long."""
+    """Read user events for this long."""
     found: list[tuple[str, bytes]] = []
     with trio.move_on_after(seconds):
         async for event in events:
@@ -32,7 +32,7 @@ async def read(events: Subscription, seconds: float) -> list[tuple[str, bytes]]:
     return found
 
 
-async def test_an_event_reaches_everybody_once_and_latecomers_too(
+async def test_an_event_reaches_all_members_once(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     """With 10 % loss two equal events are both delivered, also to a late joiner."""
@@ -59,7 +59,7 @@ async def test_an_event_reaches_everybody_once_and_latecomers_too(
 async def test_an_event_that_cannot_be_sent_is_refused(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """Too large, too much at once, or too late."""
+    """The event is too large, the backlog is full, or the agent has left."""
     config = Config(events_max=4)
     port = MemoryNetwork().open_port
     async with (
@@ -81,7 +81,7 @@ async def test_an_event_that_cannot_be_sent_is_refused(
 async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
-    """One member says as much as it may while another leaves, at 5 % loss."""
+    """One member sends as many events as it may while another leaves, at 5 % loss."""
     network = MemoryNetwork(Random(4), loss=0.05)
     config = Config(transmit_multiplier=6.0)  # more than leaves with the events themselves
     async with AsyncExitStack() as stack:

@@ -120,7 +120,7 @@ async def test_a_key_rotation_causes_no_disruption(clock: Clock) -> None:
 
 
 async def test_the_list_counts_who_holds_what(autojump_clock: Clock) -> None:
-    """By fingerprints: no key is ever in a report."""
+    """Reports contain fingerprints, and never a key."""
     rings = [Keyring(OLD), Keyring(OLD, NEW), Keyring(OLD)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
         report = await agents[2].keys.list()
@@ -146,8 +146,8 @@ async def test_a_change_that_would_lock_out_a_member_is_refused(autojump_clock: 
         assert [len(ring.keys) for ring in rings] == [2, 2, 2]
 
 
-async def test_a_member_that_cannot_obey_is_named_with_its_reason(autojump_clock: Clock) -> None:
-    """A full keyring: the rotation stops at its first step, and may be repeated."""
+async def test_a_member_where_the_operation_fails_is_named(autojump_clock: Clock) -> None:
+    """A full keyring stops the rotation at its first step, and the call may be repeated."""
     full = Keyring(OLD, *[bytes([i]) * 16 for i in range(KEYS_MAX - 1)])
     rings = [Keyring(OLD), full, Keyring(OLD)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
@@ -167,7 +167,7 @@ async def test_a_member_that_cannot_obey_is_named_with_its_reason(autojump_clock
 
 
 async def test_a_silent_member_is_named_and_the_cluster_goes_on(autojump_clock: Clock) -> None:
-    """Cut off, not yet held to be dead: the rotation waits for it, and succeeds after the heal."""
+    """The member is isolated but not yet dead. The rotation succeeds after the heal."""
     rings = [Keyring(OLD) for _ in range(4)]
     network = MemoryNetwork()
     config = Config(suspicion_multiplier=1_000)
@@ -184,7 +184,7 @@ async def test_a_silent_member_is_named_and_the_cluster_goes_on(autojump_clock: 
 
 
 async def test_a_rotation_removes_what_an_earlier_one_has_left(autojump_clock: Clock) -> None:
-    """It was stopped when some had removed the old key, the one that asks among them."""
+    """The earlier one stopped after some members, including the caller, removed the old key."""
     rings = [Keyring(NEW), Keyring(NEW, OLD), Keyring(NEW)]
     async with cluster(rings, MemoryNetwork().open_port) as agents:
         await agents[0].keys.rotate(NEW)
@@ -203,8 +203,8 @@ async def test_loss_delays_a_rotation_and_does_not_stop_it(autojump_clock: Clock
         assert [ring.keys for ring in rings] == [(NEW,)] * 8
 
 
-async def test_orders_need_a_keyring_and_a_key(autojump_clock: Clock) -> None:
-    """An agent without keys says so; nonsense is refused at home; users cannot forge an order."""
+async def test_key_operations_need_a_keyring_and_a_key(autojump_clock: Clock) -> None:
+    """Missing keyrings and invalid keys are refused locally, and users cannot forge operations."""
     port = MemoryNetwork().open_port
     async with open_agent("plain", open_port=port) as plain:
         with pytest.raises(ConfigError, match="no keyring"):
@@ -218,18 +218,18 @@ async def test_orders_need_a_keyring_and_a_key(autojump_clock: Clock) -> None:
 
 
 def order(clock: int, payload: bytes) -> Query:
-    """An order as it comes."""
+    """Return a query that carries a key operation."""
     address = ("10.0.0.1", 1)
     return Query(clock, "z", 0, 1, KEYS_QUERY, payload, address, 1, acks=False, relays=0)
 
 
 def nobody_asks() -> Callable[..., trio.abc.AsyncResource]:
-    """A way to ask that is never taken."""
+    """Stand in for the function that sends operations, which must not be called."""
     raise AssertionError
 
 
-def test_an_older_order_that_comes_late_is_not_obeyed() -> None:
-    """Else a member that missed `use` could fall back to the old key, after the others."""
+def test_an_older_operation_that_arrives_late_is_refused() -> None:
+    """Otherwise a member that missed `use` could fall back to the old key, after the others."""
     ring = Keyring(OLD, NEW)
     keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]
     obeyed = parse_answer(keys.obey(order(5, b"u" + NEW)))
@@ -244,7 +244,7 @@ def test_an_older_order_that_comes_late_is_not_obeyed() -> None:
     "payload",
     [b"", b"?", b"i", b"ishort", b"u" + b"x" * 32, b"r" + bytes.fromhex(fingerprint(OLD))],
 )
-def test_an_invalid_order_changes_nothing(payload: bytes) -> None:
+def test_an_invalid_operation_changes_nothing(payload: bytes) -> None:
     """The answer has the reason, truncated to fit."""
     ring = Keyring(OLD)
     keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]
@@ -257,6 +257,6 @@ def test_an_invalid_order_changes_nothing(payload: bytes) -> None:
 
 @pytest.mark.parametrize("payload", [b"", b"\0", b"\1short", b"\xff" + b"x" * 100])
 def test_an_answer_that_cannot_be_read_is_a_protocol_error(payload: bytes) -> None:
-    """Never an IndexError."""
+    """It never raises IndexError."""
     with pytest.raises(ProtocolError):
         parse_answer(payload)

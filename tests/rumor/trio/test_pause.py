@@ -1,4 +1,4 @@
-"""A real process is stopped while acks are on their way to it: it hears them before its clock."""
+"""A real process that was stopped handles its queued acks before its timers."""
 
 from __future__ import annotations
 
@@ -130,6 +130,6 @@ async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() 
             assert {m.health for m in a.members.values()} <= {Health.ALIVE, Health.SUSPECT}
 
 
-def test_what_the_sleeper_tells_would_be_seen() -> None:
-    """The words that the test looks for are those of the events."""
+def test_the_child_reports_both_kinds_of_accusation() -> None:
+    """The child's program names the event classes that the test relies on."""
     assert all(kind.__name__ in SLEEPER for kind in (Suspected, Failed))

@@ -67,8 +67,8 @@ async def ask(agent: Agent, **filters: Any) -> list[str]:
         return sorted([response.payload.decode() async for response in poll])
 
 
-async def test_everybody_answers_or_those_who_are_meant(autojump_clock: Clock) -> None:
-    """Once each, the asker too; filters by name, by tag, and by both."""
+async def test_all_matching_members_answer(autojump_clock: Clock) -> None:
+    """Each answers once, including the origin. Filters select by name, by tag, or by both."""
     async with cluster(6, MemoryNetwork().open_port) as agents:
         assert await ask(agents[1]) == [f"n{i}: hi" for i in range(6)]
         assert await ask(agents[1], names=["n2", "n3"]) == ["n2: hi", "n3: hi"]
@@ -77,8 +77,8 @@ async def test_everybody_answers_or_those_who_are_meant(autojump_clock: Clock) -
         assert await ask(agents[1], tags={"role": "none"}) == []
 
 
-async def test_a_query_lasts_as_long_as_serfs_or_as_is_said(autojump_clock: Clock) -> None:
-    """0.2 s times 16 for less than ten; leaving the context ends it at once."""
+async def test_a_query_has_the_default_timeout_or_the_given_one(autojump_clock: Clock) -> None:
+    """The default for fewer than ten members is 3.2 s. Leaving the block ends it at once."""
     async with cluster(3, MemoryNetwork().open_port) as agents:
         start = trio.current_time()
         await ask(agents[0])
@@ -112,7 +112,7 @@ async def test_relays_bring_answers_that_get_lost(autojump_clock: Clock) -> None
         assert relayed > 56
 
 
-async def test_nonsense_and_too_much_are_refused(autojump_clock: Clock) -> None:
+async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> None:
     """The error says that the query was not sent."""
     port = MemoryNetwork().open_port
     async with open_agent("a", open_port=port, config=Config(queries_max=1)) as agent:
@@ -178,7 +178,7 @@ async def first_question(events: Any) -> AsyncIterator[Question]:
 
 
 async def test_queries_work_over_sockets() -> None:
-    """On loopback, in real time."""
+    """The test uses loopback sockets and real time."""
     async with cluster(4, open_sockets, Config.local()) as agents:
         with trio.fail_after(10):
             assert await ask(agents[2], relays=1) == [f"n{i}: hi" for i in range(4)]

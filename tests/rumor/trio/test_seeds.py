@@ -205,7 +205,7 @@ async def test_a_discovery_function_returns_seeds(
 async def test_a_join_that_fails_says_why_for_each_address(
     autojump_clock: Clock, names: Names, run: Any
 ) -> None:
-    """The name that is unknown, and both addresses of the other one."""
+    """The error lists the unknown name, and both addresses of the other seed."""
     names.names[NAME] = ["10.0.0.8", "10.0.0.9"]
     async with run("a", "10.0.0.1") as a:
         with pytest.raises(JoinFailed) as caught:
@@ -222,7 +222,7 @@ async def test_a_join_that_fails_says_why_for_each_address(
 async def test_something_that_is_no_seed_is_refused(
     autojump_clock: Clock, run: Any, seed: Any
 ) -> None:
-    """Before any member is contacted; the agent goes on."""
+    """The error comes before any member is contacted, and the agent continues."""
     async with run("a", "10.0.0.1") as a:
         with pytest.raises(ConfigError, match="no member was contacted"):
             await a.join([seed])

@@ -1,4 +1,4 @@
-"""Agents that come back: from their snapshots, without seeds, with numbers that are believed."""
+"""Tests of agents that restart from their snapshots, without seeds."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def eventually(condition: Callable[[], bool], within: float = 30.0) -> Non
 
 
 def names_in(path: Path) -> set[str]:
-    """Whom a file names."""
+    """Return the names of the members in a snapshot file."""
     return set(read(path.read_bytes()).members)
 
 
@@ -149,7 +149,7 @@ async def test_a_member_that_has_left_comes_back_only_if_asked_to(
 
 
 async def events_of(subscription: Subscription, seconds: float) -> list[bytes]:
-    """Read user events for so long."""
+    """Read user events for this long."""
     found: list[bytes] = []
     with trio.move_on_after(seconds):
         async for event in subscription:
@@ -158,10 +158,10 @@ async def events_of(subscription: Subscription, seconds: float) -> list[bytes]:
     return found
 
 
-async def test_events_of_an_earlier_life_are_not_delivered_again(
+async def test_events_from_before_a_restart_are_not_delivered_again(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """Those that were said meanwhile are; and the lists of events agree, as exchanges see."""
+    """Events that were sent meanwhile are delivered, and exchanges find no difference."""
     town = Town(tmp_path, 3)
     async with AsyncExitStack() as stack, AsyncExitStack() as short:
         n0, n1 = [
@@ -187,10 +187,10 @@ async def test_events_of_an_earlier_life_are_not_delivered_again(
         assert exchanges < 40  # one in 5 s by each: no digest shows a difference
 
 
-async def test_a_member_that_remembers_more_than_its_cluster_hears_what_is_new(
+async def test_a_member_with_a_higher_clock_receives_new_events(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """The others have lost their clock; they take its, else all they say is old to it."""
+    """The others adopt its Lamport clock, or their events would look old to it."""
     town = Town(tmp_path, 2)
     SnapshotFile(tmp_path / "n1", cluster="default", name="n1").append([(3, 0, 500)])
     async with town.run("n0") as n0, town.run("n1", seeds=True) as n1, n1.subscribe() as events:
@@ -199,7 +199,7 @@ async def test_a_member_that_remembers_more_than_its_cluster_hears_what_is_new(
         assert await events_of(events, 15) == [b"new"]
 
 
-async def test_the_departed_and_the_forgotten_are_not_asked(
+async def test_left_and_reaped_members_are_not_contacted(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """Failed members are contacted because they may be back, until they are reaped."""
@@ -239,9 +239,7 @@ async def test_seeds_outlast_any_number_of_members_that_are_gone(
             await eventually(lambda: living(n1) == {"n0", "n1"}, within=300)
 
 
-async def test_an_agent_that_is_cancelled_writes_down_whom_it_knows(
-    autojump_clock: Clock, tmp_path: Path
-) -> None:
+async def test_a_cancelled_agent_saves_its_members(autojump_clock: Clock, tmp_path: Path) -> None:
     """Most programs end by cancellation, so it must save like a normal exit."""
     town = Town(tmp_path, 2)
     with trio.CancelScope() as program:
@@ -298,7 +296,7 @@ async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
 async def test_a_snapshot_that_cannot_be_used_is_refused_at_the_start(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
-    """Another member's, something else, or a place where nothing can be written."""
+    """This covers another member's file, a foreign file and an unwritable path."""
     (tmp_path / "other").write_bytes(b"hello")
     SnapshotFile(tmp_path / "bob", cluster="default", name="bob").rewrite()
     port = MemoryNetwork().open_port
@@ -316,7 +314,7 @@ async def test_a_snapshot_that_cannot_be_used_is_refused_at_the_start(
 async def test_two_agents_on_sockets_find_each_other_again(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """In real time; the command shows the file that a process left behind."""
+    """The test runs in real time, and then inspects the snapshot file."""
     accusations: list[object] = []
     async with open_agent("ada", config=FAST, open_port=open_sockets) as ada:
         async with open_agent(

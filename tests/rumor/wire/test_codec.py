@@ -1,4 +1,4 @@
-"""Bytes."""
+"""Tests of the gossip wire format."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ replies: st.SearchStrategy[Reply] = st.one_of(
 
 @settings(max_examples=100)
 @given(messages, st.lists(items, max_size=6))
-def test_datagrams_come_out_as_they_went_in(message: Message, gossip: list[GossipItem]) -> None:
+def test_datagrams_round_trip(message: Message, gossip: list[GossipItem]) -> None:
     """Unpacking what was packed gives the same values."""
     data = WIRE.pack("me", encode(message), [encode(item) for item in gossip])
 
@@ -175,7 +175,7 @@ def test_any_number_of_updates_fits_the_format(count: int) -> None:
 
 @settings(max_examples=60)
 @given(requests)
-def test_requests_come_out_as_they_went_in(request: Request) -> None:
+def test_requests_round_trip(request: Request) -> None:
     """Frames carry requests, with their length in front."""
     frame = WIRE.pack_frame(request)
 
@@ -185,7 +185,7 @@ def test_requests_come_out_as_they_went_in(request: Request) -> None:
 
 @settings(max_examples=60)
 @given(replies)
-def test_replies_come_out_as_they_went_in(reply: Reply) -> None:
+def test_replies_round_trip(reply: Reply) -> None:
     """Frames carry replies."""
     assert WIRE.unpack_reply(WIRE.pack_frame(reply)[LENGTH_BYTES:]) == reply
 
@@ -208,7 +208,7 @@ def feed(data: bytes) -> None:
 @settings(max_examples=100)
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
-    """Noise, with and without a correct beginning."""
+    """The input is random, with and without a valid header."""
     feed(data)
     feed(HEAD + data)
     feed(HEAD + b"\x82" + data)
@@ -217,7 +217,7 @@ def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
 @settings(max_examples=100)
 @given(trees, trees)
 def test_well_formed_nonsense_raises_nothing_but_protocol_error(head: Any, tail: Any) -> None:
-    """Correct CBOR of another meaning."""
+    """The input is valid CBOR with another structure."""
     feed(HEAD + cbor2.dumps([head, tail]))
     feed(HEAD + cbor2.dumps([0, head, tail]))
     feed(HEAD + cbor2.dumps([[4], [[0, head, tail, 1, b"", 1]]]))
@@ -228,7 +228,7 @@ def test_well_formed_nonsense_raises_nothing_but_protocol_error(head: Any, tail:
 def test_a_changed_byte_raises_nothing_but_protocol_error(
     message: Message, gossip: list[Update], data: st.DataObject
 ) -> None:
-    """A datagram damaged, shortened or lengthened anywhere."""
+    """The datagram is damaged, shortened or lengthened at any position."""
     packed = bytearray(WIRE.pack("me", encode(message), [encode(item) for item in gossip]))
     place = data.draw(st.integers(0, len(packed) - 1))
     packed[place] = data.draw(st.integers(0, 255))
@@ -314,14 +314,14 @@ def test_records_must_make_sense(peer: Any) -> None:
     ],
 )
 def test_odd_encodings_and_bombs_are_refused(data: bytes) -> None:
-    """One value has one encoding; promises of gigabytes, depth and cleverness are not believed."""
+    """Each value has one encoding. Huge lengths, deep nesting and tags are refused."""
     with pytest.raises(ProtocolError):
         WIRE.unpack(data)
 
 
 @pytest.mark.parametrize("other", [Wire("d", "me"), Wire("c", "you"), Wire("", "me")])
 def test_datagrams_and_frames_to_another_member_or_cluster_are_refused(other: Wire) -> None:
-    """So the new owner of an address ignores what was sent to the former one."""
+    """The new owner of an address thus ignores messages for the former one."""
     with pytest.raises(ForeignCluster):
         other.unpack(WIRE.pack("me", GOSSIP))
     with pytest.raises(ForeignCluster):
@@ -343,12 +343,12 @@ def test_a_frame_can_be_sent_to_any_member_of_a_cluster() -> None:
 
 @pytest.mark.parametrize("cluster", ["c" * 65, "ä" * 33])
 def test_the_name_of_a_cluster_is_limited(cluster: str) -> None:
-    """To 64 bytes."""
+    """The limit is 64 bytes."""
     with pytest.raises(ConfigError):
         Wire(cluster, "me")
 
 
-def test_metadata_comes_out_as_it_went_in_whatever_the_order() -> None:
+def test_metadata_round_trips_in_any_order() -> None:
     """Equal mappings give equal bytes, and none gives none."""
     meta = {"role": "db", "dc": "Zürich"}
 

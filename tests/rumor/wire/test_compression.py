@@ -31,7 +31,7 @@ GOSSIP = [encode(Alive(f"member-{i}", ("10.0.0.1", i + 1), 0, b"")) for i in ran
 
 @settings(max_examples=100)
 @given(st.binary(max_size=2_000), st.integers(1, 30))
-def test_what_is_packed_comes_out_and_is_shorter(data: bytes, times: int) -> None:
+def test_compressed_data_round_trips_and_is_shorter(data: bytes, times: int) -> None:
     """Data that would not shrink stays uncompressed."""
     data *= times
     packed = compress(data)
@@ -41,7 +41,7 @@ def test_what_is_packed_comes_out_and_is_shorter(data: bytes, times: int) -> Non
     assert packed is None or len(data) >= COMPRESSED_BYTES_MIN
 
 
-def test_both_kinds_are_read_by_everybody() -> None:
+def test_all_agents_read_both_formats() -> None:
     """Agents with and without compression understand each other."""
     push = Push(tuple(Peer(f"member-{i}", ("10.0.0.1", 1)) for i in range(100)))
     for writer in (PLAIN, COMPRESSING):
@@ -51,8 +51,8 @@ def test_both_kinds_are_read_by_everybody() -> None:
             assert reader.unpack_reply(writer.pack_frame(push)[LENGTH_BYTES:]) == push
 
 
-def test_what_is_long_gets_shorter_and_what_is_short_stays() -> None:
-    """Lists of members look much alike."""
+def test_only_long_data_is_compressed() -> None:
+    """Member lists are repetitive, so they compress well."""
     long, squeezed = PLAIN.pack("", MESSAGE, GOSSIP), COMPRESSING.pack("", MESSAGE, GOSSIP)
 
     assert (long[0], squeezed[0]) == (VERSION, COMPRESSED)
@@ -69,7 +69,7 @@ def test_the_limit_is_exact(bytes_max: int) -> None:
 
 
 def test_a_bomb_costs_no_more_memory_than_its_limit() -> None:
-    """64 MiB in 64 KiB, as a datagram and as a frame."""
+    """64 KiB expand to 64 MiB, in a datagram and in a frame."""
     bomb = bytes((COMPRESSED,)) + HEAD + zlib.compress(bytes(64 << 20))
     small = Wire("c", "", stream_bytes_max=1 << 20)
     tracemalloc.start()
@@ -110,7 +110,7 @@ def item(depth: int) -> bytes:
     ids=["nothing", "noise", "cut", "more", "two", "empty", "deep", "twice", "nested", "lies"],
 )
 def test_hostile_bytes_are_a_protocol_error(data: bytes) -> None:
-    """In datagrams and in frames."""
+    """This holds for datagrams and for frames."""
     for unpack in (PLAIN.unpack, PLAIN.unpack_request, PLAIN.unpack_reply):
         with pytest.raises(ProtocolError):
             unpack(bytes((COMPRESSED,)) + HEAD + data)
@@ -121,7 +121,7 @@ def test_hostile_bytes_are_a_protocol_error(data: bytes) -> None:
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(
     data: bytes, place: int, change: int
 ) -> None:
-    """Compressed noise, and an honest datagram with one byte changed."""
+    """The input is compressed noise, or a valid datagram with one byte changed."""
     packed = bytearray(COMPRESSING.pack("", MESSAGE, GOSSIP))
     packed[place % len(packed)] ^= change
     for each in (bytes((COMPRESSED,)) + HEAD + zlib.compress(data), bytes(packed)):

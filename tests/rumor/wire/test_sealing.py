@@ -29,7 +29,7 @@ def nonces(seed: int) -> Callable[[], bytes]:
 def guard(
     seed: int, *, key: bytes = KEY, cluster: str = "c", ring: Keyring | None = None
 ) -> Sealer:
-    """Make one agent's guard; another seed is another process."""
+    """Make one agent's sealer; another seed stands for another process."""
     return Sealer(ring or Keyring(key), cluster, nonce=nonces(seed))
 
 
@@ -80,7 +80,7 @@ def test_a_known_sender_is_answered_without_a_challenge() -> None:
     assert one.open(two.seal(b"ack", A), B).data == b"ack"
 
 
-def test_the_overhead_is_what_is_said() -> None:
+def test_the_overhead_matches_its_constant() -> None:
     """The core leaves that much of each datagram."""
     one, two = acquainted()
 
@@ -115,7 +115,7 @@ def test_a_replayed_first_datagram_is_not_accepted() -> None:
             reader.open(packet, A)
 
 
-def test_what_is_meant_for_one_member_is_not_believed_by_another() -> None:
+def test_a_datagram_for_one_member_is_not_accepted_by_another() -> None:
     """A datagram from A to B that is replayed to C is challenged, not read."""
     one, two = acquainted()
     other = guard(3)
@@ -126,7 +126,7 @@ def test_what_is_meant_for_one_member_is_not_believed_by_another() -> None:
     assert two.open(one.seal(b"x", B), A).data == b"x"
 
 
-def test_a_restarted_sender_is_heard_within_two_round_trips_and_its_old_words_never_again() -> None:
+def test_a_restarted_sender_is_accepted_but_its_old_datagrams_are_not() -> None:
     """The new process is a new run: its counters start again, those of the old stay used up."""
     one, two = acquainted()
     old = [one.seal(b"old", B) for _ in range(5)]
@@ -140,7 +140,7 @@ def test_a_restarted_sender_is_heard_within_two_round_trips_and_its_old_words_ne
             two.open(packet, A)
 
 
-def test_a_restarted_reader_believes_nothing_that_was_recorded_before() -> None:
+def test_a_restarted_receiver_accepts_no_earlier_recording() -> None:
     """It remembers no counters, so it goes by the proof: not one recording is read."""
     one, two = acquainted()
     recorded = [one.seal(bytes([i]), B) for i in range(20)]
@@ -167,8 +167,8 @@ def test_answers_follow_the_address_that_was_used() -> None:
 @pytest.mark.parametrize(
     "stranger", [guard(3, key=b"x" * 32), guard(3, cluster="d"), guard(3, cluster="c\0")]
 )
-def test_strangers_are_not_heard(stranger: Sealer) -> None:
-    """Neither with another key, nor with the key in another cluster."""
+def test_foreign_datagrams_are_refused(stranger: Sealer) -> None:
+    """They have another key, or the same key in another cluster."""
     one = guard(1)
     with pytest.raises(NotAuthentic):
         one.open(stranger.seal(b"hello", A), C)
@@ -191,7 +191,7 @@ def test_cut_flipped_and_plain_datagrams_are_not_authentic() -> None:
 
 
 def test_no_packet_is_lost_while_the_key_is_changed() -> None:
-    """Three rounds over five members, all talking to all after every single step."""
+    """Five members rotate the key, and all exchange datagrams after each step."""
     rings = [Keyring(KEY) for _ in range(5)]
     guards = [guard(i, ring=ring) for i, ring in enumerate(rings)]
     new = b"n" * 32

@@ -43,7 +43,7 @@ AFTERMATH = 20.0
 """Periods in which an accusation may still come from a probe that began in the faults."""
 
 REST = 60.0
-"""Periods for which the calm is watched once lists are equal."""
+"""The number of fault-free periods that are checked after the lists have converged."""
 
 
 WORD = "word"
@@ -190,7 +190,7 @@ class Chaos:
         self.world.hosts[name].lateness = (0.0, 0.0)
 
     def _garbage(self, name: Name) -> None:
-        """Bytes that are no datagram, and a datagram of another cluster."""
+        """Send random bytes, and a datagram of another cluster."""
         random, world = self.random, self.world
         source = world.hosts[random.choice(self.names)].address
         world.inject(name, source, random.randbytes(random.randrange(64)))

@@ -40,8 +40,8 @@ ISOLATION_MAX = 40.0
 """No member stays cut off, held or down for longer, in periods; tombstones live far longer."""
 
 TOMBSTONE = 600.0
-"""How many periods a seed's shortest tombstones live: longer than any isolation, and than it takes
-a member that was isolated to learn, at its slowest, of a death that it missed."""
+"""The shortest tombstone time, in periods. It exceeds any isolation, and the time that an isolated
+member needs to learn of a death that it missed."""
 
 
 @frozen(kw_only=True)
@@ -55,13 +55,13 @@ class Faults:
     delay: float = 1.0
     """How late a held-up or repeated datagram may be, in periods."""
     timed: tuple[str, ...] = ()
-    """Which of :data:`TIMED` strike at all; the more often one is named, the more often."""
+    """The enabled faults of :data:`TIMED`. Repeating a name makes that fault more frequent."""
     interval: float = 5.0
     """Mean periods between two timed faults."""
 
     @classmethod
     def draw(cls, random: Random) -> Faults:
-        """One seed's mix: each kind is present in about half of the seeds."""
+        """Draw the faults for one seed. Each kind occurs in about half of the seeds."""
 
         def sometimes(worst: float) -> float:
             return random.random() * worst if random.random() < 0.5 else 0.0
@@ -86,7 +86,7 @@ class Faults:
 
 
 def draw_config(random: Random) -> Config:
-    """A cluster's settings: usual ones, and a few that are unusual."""
+    """Draw a cluster's settings, a few of which are unusual."""
     period = random.choice((0.2, 1.0, 5.0))
     return Config(
         probe_interval=period,

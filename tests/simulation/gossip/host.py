@@ -16,7 +16,7 @@ from rumor.core.swim import Swim
 
 
 class Mode(Enum):
-    """Whether a process runs."""
+    """The execution state of a process."""
 
     RUNNING = "running"
     BLOCKED = "blocked"
@@ -46,7 +46,7 @@ class Host:
     lateness: tuple[float, float] = (0.0, 0.0)
     """A starved process reads what comes this many seconds late: least and most."""
     rate: float = 1.0
-    """The speed of its clock; it may change only between two lives."""
+    """The speed of its clock; it may change only at a restart."""
     wake: float = inf
     """When the next alarm that counts will ring."""
     spins: int = 0
@@ -55,11 +55,11 @@ class Host:
     outbox: list[tuple[Callable[..., None], tuple[Any, ...]]] = field(factory=list)
     """Sends that wait while the process is blocked."""
     settled: dict[int, int] = field(factory=dict)
-    """By tag: how many answered a ``join`` or ``leave`` of this life."""
+    """The number of members that answered each ``join`` or ``leave`` of this process, by tag."""
     packets: int = 0
-    """Datagrams sent, in all lives."""
+    """Datagrams sent, over all restarts."""
     bytes: int = 0
-    """Bytes sent in datagrams, in all lives."""
+    """Bytes sent in datagrams, over all restarts."""
 
     def lag(self, random: Random) -> float:
         """Return the delay with which the process reads a message that arrives now."""
@@ -67,5 +67,5 @@ class Host:
 
     @property
     def up(self) -> bool:
-        """Whether the process exists."""
+        """True if the process exists."""
         return self.core is not None

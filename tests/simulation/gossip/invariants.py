@@ -126,7 +126,7 @@ class Invariants:
 
     config: Config
     highest: dict[Name, Incarnation] = field(factory=dict)
-    """The largest incarnation that each member has claimed, over all its lives."""
+    """The largest incarnation that each member has claimed, over all restarts."""
     starts: dict[Name, int] = field(factory=dict)
     said: set[tuple[Name, Address, bytes]] = field(factory=set)
     """The addresses and metadata that members have announced. The set is never iterated."""
@@ -190,7 +190,7 @@ class Invariants:
             raise Violation("Bounds", f"{name} sends a datagram of {len(data)} bytes")
 
     def audited(self, host: Host, members: Mapping[Name, Peer], statistics: Statistics) -> None:
-        """Look at all that a member keeps: at its size, and for changes that nothing explains."""
+        """Check the size of a member's state, and look for unexplained changes."""
         view = self.views[host.name]
         if view.whole() != members:
             raise Violation("Walk", f"{host.name} has changed a record that no event mentioned")

@@ -37,14 +37,14 @@ class Network:
     """A partition: members on different sides are cut off from each other; 0 if not named."""
 
     def is_open(self, source: Name, to: Name) -> bool:
-        """Whether the link carries anything in this direction."""
+        """Return whether the link works in this direction."""
         sides = self.sides
         if sides and sides.get(source, 0) != sides.get(to, 0):
             return False
         return not self.cuts or (source, to) not in self.cuts
 
     def copies(self, source: Name, to: Name) -> list[float]:
-        """After how many seconds each copy of a datagram arrives: usually one, perhaps none."""
+        """Return the delay in seconds of each copy of a datagram; an empty result means loss."""
         if (self.sides or self.cuts) and not self.is_open(source, to):
             return []
         random = self.random
@@ -56,7 +56,7 @@ class Network:
         return delays
 
     def round_trip(self, source: Name, to: Name) -> float | None:
-        """After how many seconds a stream's bytes are there; ``None``: the stream breaks.
+        """Return the delay of a stream's data in seconds, or ``None`` if the stream breaks.
 
         A lost segment is sent again, which costs time and not the stream.
         """

@@ -66,7 +66,7 @@ class Report:
         self.timeline.extend(other.timeline)
 
     def as_dict(self, *, seconds: float) -> dict[str, Any]:
-        """For JSON; `seconds` is what the run took by the wall clock."""
+        """Return the report for JSON output; `seconds` is the run's wall-clock time."""
         return {
             "seeds": self.seeds,
             "steps": self.steps,
@@ -108,7 +108,7 @@ class Report:
 
 
 def quantile(values: list[float], part: float) -> float:
-    """The smallest value that at least that part of `values` does not exceed; 0 of none."""
+    """Return this quantile of `values`, or 0 if there are none."""
     if not values:
         return 0.0
     ordered = sorted(values)

@@ -19,7 +19,7 @@ class Trace:
     """The run so far."""
 
     keep: bool = False
-    """Whether to write lines, not only to hash."""
+    """If true, lines are recorded as well as hashed."""
     lines: list[str] = field(factory=list)
     _hash: Any = field(factory=_hasher)
 

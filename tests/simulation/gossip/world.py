@@ -72,8 +72,8 @@ AUDITS_MAX = 16
 
 LOAD_MAX = 100
 LOAD_EACH_MAX = 10
-"""Limit for the datagrams of a member in a protocol period, on average: so many, and so many more
-for each other member. At rest there are two or three, with many faults some dozens."""
+"""The limit on a member's mean datagrams per period: a base, plus this many for each other member.
+An idle member sends two or three, and some dozens under many faults."""
 
 Listener = Callable[[float, Host, Notification], None]
 
@@ -127,7 +127,7 @@ class World:
     # --- time ---
 
     def after(self, delay: float, act: Callable[..., None], *arguments: Any) -> None:
-        """Call a function after so many seconds."""
+        """Call a function after this many seconds."""
         self._sequence += 1
         heappush(self._queue, (self.now + delay, self._sequence, act, arguments))
 
@@ -180,7 +180,7 @@ class World:
         return host
 
     def start_settled(self, names: Sequence[Name], *, meta: bytes = b"") -> None:
-        """Start members that know each other already; to join takes many of them minutes."""
+        """Start members that already know each other, which saves the time for joining."""
         cores = [self.start(name, meta=meta).core for name in names]
         peers = {name: core.members[name] for name, core in zip(names, cores, strict=True) if core}
         slots, total = list(range(len(names))), sum(map(record_hash, peers.values()))
@@ -190,7 +190,7 @@ class World:
             self.observer.acquainted(name, peers)
 
     def move(self, name: Name) -> None:
-        """Give a member that is down another address for its next life."""
+        """Give a member that is down another address for its next start."""
         host = self.hosts[name]
         assert not host.up, f"{name} runs"
         self._addresses.pop(host.address)

@@ -36,7 +36,7 @@ class _Script:
     acknowledged: list[int] = field(factory=list)
 
     def play(self) -> None:
-        """The whole history."""
+        """Run the whole script."""
         rig = self.rig
         rig.add(*FOUNDERS, members=Members(voters=FOUNDERS))
         self.write(2)
@@ -53,7 +53,7 @@ class _Script:
         self.settle()
 
     def write(self, count: int) -> None:
-        """Append so many numbers, each until it is acknowledged."""
+        """Append this many numbers, each until it is acknowledged."""
         for _ in range(count):
             number = len(self.acknowledged) + 1
             self._insist(partial(Proposed, commands=(f"x {number}".encode(),)))
@@ -130,7 +130,7 @@ def play(crash: Crash | None = None) -> Rig:
 
 
 def crash_points() -> Iterator[Crash]:
-    """Every moment of every server; twice where a write is under way: lost, and written."""
+    """Yield each crash point of each server. A pending write gives two: lost and written."""
     for name, server in play().servers.items():
         for moment in range(1, server.moments + 1):
             crash = Crash(name, moment)

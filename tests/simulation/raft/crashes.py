@@ -98,7 +98,7 @@ class Server:
     core: Raft | None = None
     machine: Lists = field(factory=Lists)
     moments: int = 0
-    """Counts the moments at which it could crash, over all its lives."""
+    """Counts the moments at which it could crash, over all restarts."""
     unwritten: set[int] = field(factory=set)
     """The moments at which a write was pending."""
     life: int = 0
@@ -125,7 +125,7 @@ class Rig:
     _tag: Tag = 0
 
     def add(self, *names: NodeId, members: Members) -> None:
-        """Servers with new disks."""
+        """Add servers with new disks."""
         for name in names:
             self.servers[name] = Server(name, SimulatedDisk.bootstrap(members))
         self.observer.disks = {name: server.disk for name, server in self.servers.items()}

@@ -7,8 +7,8 @@ starts again with what its disk has; and, if the budget says so, is asked to rea
 the first server by the last. What is bounded is how often (`Budget`), so that the depth is
 spent on histories that differ. Breadth first: what it finds, it finds by a shortest history.
 
-Three things need no case of their own, for they lead nowhere that the search does not come anyway:
-a message lost is one that never arrives; a server that is down is one to which nothing happens; and
+Three things need no case of their own, because the search reaches the same states without them: a
+message lost is one that never arrives; a server that is down is one to which nothing happens; and
 by symmetry the first server to time out is the first by name.
 
 A global state is a tuple of numbers: of the servers' local states (`local`), of the messages on
@@ -96,7 +96,7 @@ class Search:
     states: int = 1
     transitions: int = 0
     depth: int = 0
-    """Every history of so many events was tried."""
+    """Every history of this many events was tried."""
     complete: bool = False
     """There is no longer history within the budget."""
     violation: Violation | None = None
@@ -113,7 +113,7 @@ class Search:
 
     @property
     def local_states(self) -> int:
-        """How many different states single servers were in."""
+        """The number of distinct states of single servers."""
         return len(self._servers)
 
     def run(self, depth: int, enough: Callable[[], bool] = lambda: False) -> None:
@@ -261,7 +261,7 @@ class Search:
 
     @staticmethod
     def _dead(post: Post, receiver: Local) -> bool:
-        """Whether a message is an answer that its receiver will ignore for ever."""
+        """Return whether a message is an answer that its receiver will ignore for ever."""
         message = post[2]
         return (
             post[1] == receiver.name

@@ -43,7 +43,7 @@ class Row:
 
     @property
     def live(self) -> int:
-        """In how many situations there was progress."""
+        """The number of situations with progress."""
         return sum(outcome.live for outcome in self.outcomes)
 
     @property
@@ -114,7 +114,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def table(size: int, *, one_way: bool, hold: float, seed: int) -> Iterator[Row]:
-    """Play every topology of so many servers."""
+    """Play every topology of this many servers."""
     if one_way:
         topologies = any_way(size) if size <= ALL_WAYS_MAX else one_way_family(size)
     else:

@@ -31,7 +31,7 @@ from quorum.testing.simulation.world import World
 from tests.simulation.raft.topologies import Situation
 
 HOLD = 40.0
-"""Election timeouts for which the links stay as they are, unless told otherwise."""
+"""The default duration of the partial partition, in election timeouts."""
 
 SETTLE = 10.0
 """The first election timeouts of that time, in which elections are expected."""
@@ -63,7 +63,7 @@ class Outcome:
 
     situation: Situation
     live: bool = False
-    """After the first `SETTLE` writes were committed, without a gap of `GAP` or more."""
+    """True if writes were committed after `SETTLE`, without a gap of `GAP` or more."""
     outage: float = 0.0
     """The longest time without a commit while the links stayed as they were."""
     elections: int = 0
@@ -98,7 +98,7 @@ def play(
 
 
 def _broken(outcome: Outcome) -> str:
-    """How an outcome with PreVote and CheckQuorum differs from what it must be."""
+    """Describe how an outcome with PreVote and CheckQuorum differs from the expected one."""
     electable = bool(outcome.situation.electable)
     if outcome.live != electable:
         who = "somebody" if electable else "nobody"

@@ -79,8 +79,9 @@ class Steady(Random):
 class Rounds:
     """Which rounds of a leader a server received, as (term, round): they tell how time passes.
 
-    When a server has heard no leader for an election timeout, every round that it received was sent
-    an election timeout ago or earlier. So a lease that counts from such a round has ended.
+    When a server has had no contact with a leader for an election timeout, every round that it
+    received was sent an election timeout ago or earlier. So a lease that counts from such a round
+    has ended.
     """
 
     received: tuple[Term, int] = (0, 0)
@@ -105,7 +106,7 @@ class Local:
 
     @property
     def leads(self) -> bool:
-        """Whether it leads its term."""
+        """True if the server leads its term."""
         return self.state.role is Role.LEADER
 
 

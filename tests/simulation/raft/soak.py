@@ -155,7 +155,7 @@ class Soak(trio.abc.Instrument):
 
 
 def soak(seed: int, seconds: float) -> Counter[str]:
-    """Run for so many simulated seconds, and return the largest sizes that were seen."""
+    """Run for this many simulated seconds, and return the largest sizes that were seen."""
     run = Soak(seed)
     with seeded(seed):
         trio.run(run.run, seconds, clock=MockClock(autojump_threshold=0))

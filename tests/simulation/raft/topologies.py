@@ -95,7 +95,7 @@ class Situation:
         return f"{LETTERS[self.leader]} led" + (f", {lacking} behind" if lacking else "")
 
     def log(self, server: int) -> int:
-        """How new the server's log is when the old leader is leader no more: 0, 1 or 2.
+        """Rank the server's log (0, 1 or 2) at the time when the old leader steps down.
 
         A leader that lost its majority goes on for an election timeout, and what clients give it
         in that time still reaches the servers that it reaches; one that is behind must be able to
@@ -119,7 +119,7 @@ class Situation:
 
 
 def situations(topology: Topology) -> Iterator[Situation]:
-    """Every leader, with equal logs and with every least majority ahead; one of each kind."""
+    """Enumerate leaders and up-to-date majorities, up to symmetry."""
     servers = range(topology.size)
     symmetries = list(topology.symmetries())
     seen: set[tuple[int, frozenset[int]]] = set()
@@ -133,12 +133,12 @@ def situations(topology: Topology) -> Iterator[Situation]:
 
 
 def two_way(size: int) -> list[Topology]:
-    """Every topology of links that work both ways or not at all; one of each kind."""
+    """Enumerate the topologies with two-way links, up to symmetry."""
     return _kinds(size, [((a, b), (b, a)) for a, b in combinations(range(size), 2)])
 
 
 def any_way(size: int) -> list[Topology]:
-    """Every topology, links that work one way included; one of each kind."""
+    """Enumerate all topologies, including one-way links, up to symmetry."""
     return _kinds(size, [(arc,) for arc in permutations(range(size), 2)])
 
 

@@ -37,7 +37,7 @@ SERVERS: Final = ("a", "b", "web")
 SPARED: Final = (Leave, ForceLeave, JoinOthers, RemovePeer, SetAgentToken)
 """Requests that are meant to take servers out of the cluster, or their permissions away."""
 WAIT_SECONDS: Final = 0.01
-"""How long a request waits for changes."""
+"""The timeout of blocking queries, in seconds."""
 TOKEN: Final = "management"
 """Access control is enabled, so that its commands reach the log too."""
 CALLERS: Final = 16

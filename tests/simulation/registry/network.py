@@ -126,7 +126,7 @@ class Network:
     true: Callable[[], float]
     """The world's time."""
     after: Callable[..., None]
-    """Do something after so many seconds of the world."""
+    """Do something after this many seconds of the world."""
     wake: Callable[[Machine], None]
     """Let a machine run, unless it stands still."""
     machines: dict[str, Machine] = field(factory=dict)
@@ -182,7 +182,7 @@ class Network:
         return due
 
     def datagram(self, source: str, target: str, act: Callable[[], object]) -> None:
-        """The same, but it may be lost, or come twice."""
+        """Deliver a datagram, which may be lost or duplicated."""
         way = self.way(source, target)
         copies = 0 if self.random.random() < way.loss else 1
         copies += self.random.random() < way.repeats
@@ -246,7 +246,7 @@ class Line:
             with scope:
                 try:
                     value = await work(machine)
-                except Exception as caught:  # noqa: BLE001 - whatever it is, the caller is told
+                except Exception as caught:  # noqa: BLE001 - the caller gets any error
                     error = caught
                 if network.machines[self._source].process is mine:
                     network.deliver(target, self._source, partial(answer.settle, value, error))

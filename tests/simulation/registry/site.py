@@ -71,7 +71,7 @@ class Lan:
         return tuple(id_of(name, self.datacenter) for name in (*self.servers, *self.clients))
 
     def founding(self, name: str) -> Founding:
-        """Return what an agent remembers of its cluster's founding: a client nothing."""
+        """Return an agent's stored bootstrap state; a client agent has none."""
         if name not in self.servers:
             return Founding(Founder(name, ""), CLUSTER)
         founders = {

@@ -27,7 +27,7 @@ from tests.simulation.registry.site import Lan, Site, Watcher
 __all__ = ["World"]
 
 LEAST_SECONDS = 1e-6
-"""No alarm rings sooner: sums of floating-point times are off by less."""
+"""The shortest timer, which exceeds the rounding errors of floating-point times."""
 DRIFT_MAX = 0.01
 """Clocks run so much faster or slower than the world's."""
 

@@ -1,4 +1,4 @@
-"""The command line with an agent behind it: answers, and every documented way to fail."""
+"""Tests of the command against an agent: its output and each documented failure."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ async def test_a_key_as_json_has_its_indexes(run: Run) -> None:
 
 
 async def test_a_comparison_that_fails_writes_nothing(run: Run) -> None:
-    """One line says what stood in the way, with status 1."""
+    """The command prints the reason in one line and exits with status 1."""
     await run("kv", "put", "k", "first")
     status, out, err = await run("kv", "put", "k", "second", "--cas", "0")
 
@@ -122,14 +122,14 @@ async def test_a_missing_key_is_a_failure(run: Run) -> None:
 
 
 async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None:
-    """As a table for people and as JSON for scripts."""
+    """The output is a table for people, or JSON for scripts."""
     await agent.register(Service("web", port=8080, tags=("blue",)))
     await agent.register(Service("sick", checks=(TtlCheck(60),)))
 
     words = (await run("services"))[1].split()
     assert [one for one in words if one != SERVERS] == ["SERVICE", "TAGS", "sick", "web", "blue"]
     found = json.loads((await run("services", "--json"))[1])
-    found.pop(SERVERS, None)  # the leader writes it when it gets round to it
+    found.pop(SERVERS, None)  # the leader registers it asynchronously
     assert found == {"sick": [], "web": ["blue"]}
     row = (await run("lookup", "web"))[1].splitlines()[1]
     assert row.split() == ["web", "n1", f"{HOST}:8080", "passing", "raft", "blue"]
@@ -142,7 +142,7 @@ async def test_services_are_listed_and_looked_up(run: Run, agent: Agent) -> None
 
 
 async def test_agents_and_nodes_are_listed(run: Run, agent: Agent) -> None:
-    """Both know the one that there is."""
+    """Both lists contain the only agent."""
     row = (await run("members"))[1].splitlines()[1]
     assert row.split() == ["n1", agent.address, "server", "dc1", "alive"]
     await agent.register(Service("web"))  # by then the node is there too
@@ -152,7 +152,7 @@ async def test_agents_and_nodes_are_listed(run: Run, agent: Agent) -> None:
 
 
 async def test_info_says_who_leads(run: Run, agent: Agent) -> None:
-    """The same facts as a list and as JSON."""
+    """The list and the JSON output have the same facts."""
     info = json.loads((await run("info", "--json"))[1])
 
     assert (info["name"], info["role"], info["leader"]) == ("n1", "leader", "n1")
@@ -161,8 +161,8 @@ async def test_info_says_who_leads(run: Run, agent: Agent) -> None:
     assert any(line.split() == ["address", agent.address] for line in text.splitlines())
 
 
-async def test_a_watcher_sees_what_comes(run: Run, agent: Agent) -> None:
-    """First what there is, then the change, and after so many changes the end."""
+async def test_watch_prints_the_state_and_then_changes(run: Run, agent: Agent) -> None:
+    """It exits after the requested number of changes."""
     seen: list[tuple[int, str, str]] = []
 
     async def watch() -> None:
@@ -213,10 +213,10 @@ def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
 @pytest.mark.parametrize(
     ("name", "cluster"), [("n2", "mine"), ("n1", "theirs")], ids=["server", "cluster"]
 )
-async def test_a_directory_of_another_is_reported_in_one_line(
+async def test_a_foreign_directory_is_reported_in_one_line(
     name: str, cluster: str, tmp_path: Path
 ) -> None:
-    """Status 3; the directory is as it was, and its owner starts on it again."""
+    """The status is 3. The directory is unchanged, and its owner can still use it."""
     config = AgentConfig(
         "n1",
         server=True,

@@ -1,4 +1,4 @@
-"""The command line without an agent: what is refused, how, and how things are printed."""
+"""Tests of argument errors and output formats, without an agent."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def test_the_module_is_the_command() -> None:
 def test_a_bad_address_in_the_environment_is_refused(
     monkeypatch: pytest.MonkeyPatch, capsys: Capture
 ) -> None:
-    """What comes from the environment is held to the same rule as a flag."""
+    """Environment variables are validated like flags."""
     monkeypatch.setenv("CATALOG_AGENT", "nonsense")
 
     assert main(["info"]) == 2
@@ -141,8 +141,8 @@ def test_the_flags_of_an_agent_become_its_settings(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["--dev", "--server --bootstrap-expect 1"])
-def test_a_server_is_told_where_it_meets_others(kind: str) -> None:
-    """One for development, too, so that two data centres can be tried out."""
+def test_a_server_takes_wan_flags(kind: str) -> None:
+    """A development server takes them too, so that users can try two data centres."""
     places = "--bind-wan 0.0.0.0:4 --advertise-wan 127.0.0.1:4 --retry-join-wan 127.0.0.1:5"
 
     config = configure(parse(["agent", *kind.split(), "--datacenter", "d", *places.split()])).config
@@ -166,12 +166,12 @@ def test_a_table_is_aligned_and_its_numbers_stand_to_the_right() -> None:
 
 
 def test_a_table_without_rows_is_its_header() -> None:
-    """Nothing to align is no reason to fail."""
+    """An empty table is not an error."""
     assert table(("name", "address"), []) == ["name  address"]
 
 
 def test_compact_json_is_one_line(capsys: Capture) -> None:
-    """A stream of objects has one a line."""
+    """A stream has one object per line."""
     print_json({"a": [1, 2], "b": "\u00fc"}, compact=True)
 
     out = capsys.readouterr().out
@@ -179,14 +179,14 @@ def test_compact_json_is_one_line(capsys: Capture) -> None:
     assert json.loads(out) == {"a": [1, 2], "b": "\u00fc"}
 
 
-def test_a_program_that_is_not_there_is_not_waited_for(capsys: Capture) -> None:
+def test_a_missing_program_fails_before_locking(capsys: Capture) -> None:
     """The status is 127, as in a shell, and the lock is never requested."""
     assert 127 == main(["lock", "key", "no-such-program"])
     assert "nothing was locked" in capsys.readouterr().err
 
 
 def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys: Capture) -> None:
-    """Status 0 with a summary, or 1 with what is wrong."""
+    """The status is 0 with a summary, or 1 with the error."""
     path = tmp_path / "agent.toml"
     path.write_text('name = "c1"\n')
     assert 0 == main(["validate", str(path)])

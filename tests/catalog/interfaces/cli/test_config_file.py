@@ -54,8 +54,8 @@ name = "db"
 """
 
 
-def test_a_file_says_all_there_is_to_say():
-    """Settings by their names, tables for what has fields of its own."""
+def test_a_file_can_contain_all_settings():
+    """Simple settings are keys, and nested settings are tables."""
     checks = (HttpCheck("http://127.0.0.1/health", interval=5), TtlCheck(15))
     config = AgentConfig(
         "s1",
@@ -97,7 +97,7 @@ def test_a_file_says_all_there_is_to_say():
     ],
 )
 def test_an_invalid_setting_is_named(text, says):
-    """Nothing is misspelled in silence."""
+    """A misspelt name is never ignored silently."""
     with pytest.raises(ConfigError, match=says):
         parse_settings(text)
 
@@ -113,7 +113,7 @@ def test_the_file_is_named(tmp_path: Path):
 
 
 def test_what_needs_a_restart_is_listed():
-    """All but the level of the log and the services."""
+    """Every change needs a restart, except those of the log level and the services."""
     old = parse_settings(TEXT)
     new = evolve(old, services=(), log_level="info", http=None, config=evolve(old.config, hold=4))
 

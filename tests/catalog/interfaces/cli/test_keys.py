@@ -54,8 +54,8 @@ async def lock(agent: Agent, *arguments: str) -> tuple[int, str, str]:
     return done.returncode, done.stdout.decode(), done.stderr.decode()
 
 
-async def test_keys_go_to_a_file_and_come_back(run: Run, agent: Agent, tmp_path: Path) -> None:
-    """In Consul's form, with their flags and whatever bytes they have."""
+async def test_keys_are_exported_and_imported(run: Run, agent: Agent, tmp_path: Path) -> None:
+    """The file has Consul's format, and keeps flags and arbitrary bytes."""
     await agent.put("a/1", b"\x00\xff", flags=7)
     await agent.put("a/2", b"")
     status, out, _ = await run("kv", "export", "a/")
@@ -84,12 +84,12 @@ async def test_many_large_keys_are_imported_in_parts(
 
 
 async def test_an_invalid_export_is_not_imported(run: Run, agent: Agent, tmp_path: Path) -> None:
-    """One line, status 2, and nothing is written."""
+    """The command prints one line, exits with status 2, and writes nothing."""
     path = tmp_path / "keys.json"
     for text in ("{}", "[1]", '[{"key": "k"}]', '[{"key": "k", "value": "?"}]', "no JSON"):
         path.write_text(text)
         if text == "{}":
-            continue  # nothing to write is nothing wrong
+            continue  # an empty import is not an error
         status, out, err = await run("kv", "import", path)
         assert (2, "", 1) == (status, out, err.count("\n"))
     assert () == await agent.keys()
@@ -132,7 +132,7 @@ async def test_a_session_is_begun_listed_renewed_used_and_ended(run: Run, agent:
 
 
 async def test_a_program_runs_under_a_lock(agent: Agent) -> None:
-    """It finds the token in its environment; its status is the command's; the lock is free then."""
+    """The program gets the token, its status is returned, and the lock is released."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     line = ("jobs/1", "sh", "-c", "echo $CATALOG_LOCK_KEY $CATALOG_LOCK_TOKEN; exit 7")
 
@@ -145,7 +145,7 @@ async def test_a_program_runs_under_a_lock(agent: Agent) -> None:
 
 
 async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_path: Path) -> None:
-    """Status 5, and one line."""
+    """The command prints one line and exits with status 5."""
     async with agent.lock("jobs/1"):
         status, _, err = await lock(agent, "--timeout", "0", "jobs/1", "touch", str(tmp_path / "f"))
 
@@ -154,7 +154,7 @@ async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_pa
 
 
 async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: Path) -> None:
-    """With all that it has started; status 6."""
+    """Its children are ended too, and the status is 6."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     came, ended = tmp_path / "came", tmp_path / "ended"
     script = f"trap 'touch {ended}; exit' TERM; touch {came}; sleep 60 & wait"
@@ -175,7 +175,7 @@ async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: 
 
 
 async def test_a_signal_ends_the_program_and_frees_the_lock(agent: Agent, tmp_path: Path) -> None:
-    """Status 143, as of any program that SIGTERM ended."""
+    """The status is 143, as for any program that SIGTERM ended."""
     await agent.register(Service("any"))  # by then the node is in the catalog
     came = tmp_path / "came"
     line = [sys.executable, "-m", "catalog", "lock", "--agent", agent.address, "jobs/1"]
@@ -198,7 +198,7 @@ async def test_a_signal_ends_the_program_and_frees_the_lock(agent: Agent, tmp_pa
 async def test_services_are_registered_drained_and_removed(
     run: Run, agent: Agent, tmp_path: Path
 ) -> None:
-    """By flags or from a file."""
+    """Services can be given by flags or in a file."""
     flags = ("--port", "80", "--tag", "a", "--meta", "k=v", "--ttl", "30")
     assert 0 == (await run("services", "register", "web", *flags))[0]
     (one,) = (await agent.lookup("web", healthy=False)).instances
@@ -218,7 +218,7 @@ async def test_services_are_registered_drained_and_removed(
     assert 2 == (await run("services", "register"))[0]
 
 
-async def test_a_node_is_taken_out_of_use_and_put_back(run: Run, agent: Agent) -> None:
+async def test_node_maintenance_is_enabled_and_disabled(run: Run, agent: Agent) -> None:
     """The command lists what is in maintenance, with the reason."""
     await agent.register(Service("web"))
     assert 0 == (await run("maint", "--enable", "--reason", "new disk"))[0]
@@ -231,7 +231,7 @@ async def test_a_node_is_taken_out_of_use_and_put_back(run: Run, agent: Agent) -
 
 
 @pytest.mark.parametrize("kind", ["key", "prefix", "services", "event"])
-async def test_whatever_changes_can_be_watched(run: Run, agent: Agent, kind: str) -> None:
+async def test_each_watch_type_reports_changes(run: Run, agent: Agent, kind: str) -> None:
     """The last object of the stream is the change."""
     seen: list[tuple[int, str, str]] = []
     name = {"key": ("k/1",), "prefix": ("k/",)}.get(kind, ())
@@ -257,7 +257,7 @@ async def test_whatever_changes_can_be_watched(run: Run, agent: Agent, kind: str
 
 
 async def test_a_watcher_hands_each_change_to_a_program(run: Run, tmp_path: Path) -> None:
-    """As JSON on its standard input; a program that fails ends the watch."""
+    """The program reads JSON from standard input. If it fails, the watch ends."""
     told = tmp_path / "told"
     status, _, err = await run("watch", "web", "--exec", f"cat > {told}; exit 3")
 

@@ -9,8 +9,8 @@ import trio
 from catalog.interfaces.cli import memory
 
 
-async def test_it_is_given_back_now_and_then(monkeypatch, autojump_clock):
-    """For as long as the program runs."""
+async def test_free_memory_is_returned_periodically(monkeypatch, autojump_clock):
+    """The task continues for as long as the program runs."""
     given: list[float] = []
     monkeypatch.setattr(memory, "trim", lambda: given.append(trio.current_time()))
     begun = trio.current_time()
@@ -21,7 +21,7 @@ async def test_it_is_given_back_now_and_then(monkeypatch, autojump_clock):
     ]
 
 
-def test_what_was_freed_goes_back():
+def test_freed_memory_is_returned():
     """This needs support from the C library; otherwise nothing happens."""
     pieces = [bytes(100_000) for _ in range(200)]
     last = bytes(100_000)  # else the end of the heap shrinks by itself
@@ -30,7 +30,7 @@ def test_what_was_freed_goes_back():
     assert 100_000 == len(last)
 
 
-def test_a_c_library_that_cannot_is_left_alone(monkeypatch):
+def test_a_c_library_without_malloc_trim_is_tolerated(monkeypatch):
     """Only glibc has this function."""
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
     assert memory.trim() is False

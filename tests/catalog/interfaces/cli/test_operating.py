@@ -1,4 +1,4 @@
-"""The commands of those who run the cluster, with an agent behind them."""
+"""Tests of the operator commands against an agent."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ def run(agent: Agent, capsys: pytest.CaptureFixture[str]) -> Run:
     return run
 
 
-async def test_servers_are_listed_and_judged(run: Run, agent: Agent) -> None:
-    """As tables and as JSON; the status says whether all is well."""
+async def test_servers_and_their_health_are_listed(run: Run, agent: Agent) -> None:
+    """The output is a table or JSON, and the exit status reports the health."""
     row = (await run("operator", "peers"))[1].splitlines()[1]
     assert ["n1", agent.address, "voter", "yes"] == row.split()
     status, out, _ = await run("operator", "health")
@@ -72,7 +72,7 @@ async def test_servers_are_listed_and_judged(run: Run, agent: Agent) -> None:
 
 
 async def test_the_rules_of_autopilot_are_shown_and_changed(run: Run) -> None:
-    """By the names of the configuration file; what is not named stays."""
+    """The rules have the names of the configuration file, and omitted ones are unchanged."""
     before = json.loads((await run("operator", "autopilot", "--json"))[1])
     line = ("operator", "autopilot", "stable_seconds=30", "remove_lost=false")
     assert 0 == (await run(*line))[0]
@@ -98,7 +98,7 @@ async def test_an_impossible_request_is_reported_in_one_line(run: Run) -> None:
         assert says in err
 
 
-async def test_a_snapshot_is_saved_looked_at_and_restored(
+async def test_a_snapshot_is_saved_inspected_and_restored(
     run: Run, agent: Agent, tmp_path: Path
 ) -> None:
     """Later writes are gone after the restore; a damaged file changes nothing."""
@@ -119,7 +119,7 @@ async def test_a_snapshot_is_saved_looked_at_and_restored(
 
 
 async def test_events_are_fired_and_listed(run: Run, agent: Agent) -> None:
-    """With their payloads."""
+    """The list includes their payloads."""
     assert (0, "no events\n", "") == await run("event", "list")
     fired = json.loads((await run("event", "fire", "deploy", "v2", "--json"))[1])
     await agent.ask(Events(after=0, wait=LIMIT_SECONDS))  # which may be over already
@@ -160,10 +160,10 @@ async def test_an_agent_leaves_on_request(run: Run, agent: Agent) -> None:
         await agent.left.wait()
 
 
-async def test_questions_go_by_tls(
+async def test_commands_use_tls(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With files named by flags or by the environment; some of them are not enough."""
+    """Flags or environment variables name the files, and all three are required."""
     authority = trustme.CA()
     issued = authority.issue_cert("n1", "server.dc1.catalog")
     files = {name: tmp_path / f"{name}.pem" for name in ("ca", "cert", "key")}

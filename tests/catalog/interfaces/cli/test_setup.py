@@ -1,4 +1,4 @@
-"""What an operator needs first: certificates, finding the local agent, logs, a quick command."""
+"""Tests of certificate creation, finding the local agent, logs and startup imports."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> Non
 async def test_a_port_that_was_taken_meanwhile_is_replaced(
     supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All agents start anew on other ports, and the cluster comes about."""
+    """All agents restart on other ports, and the cluster forms."""
     with socket.socket() as stranger:
         stranger.bind((HOST, 0))
         stranger.listen()

@@ -17,7 +17,7 @@ import pytest
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 
 LIMIT_SECONDS = 90
-"""For one run, on a machine that has other things to do; it ends by itself well before."""
+"""The timeout of one run, which is generous enough for a busy machine."""
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def summary_of(
     tmp_path: Path,
     started: list[subprocess.Popen[str]],
 ) -> Callable[..., dict[str, Any]]:
-    """Run a demo in its short form, see that it ends well and leaves nothing, read what it says."""
+    """Run a short demo, check that it succeeds and cleans up, and return its summary."""
 
     def summary_of(*flags: str) -> dict[str, Any]:
         process = subprocess.Popen(

@@ -15,7 +15,7 @@ from catalog.interfaces.demo.scene import Scene, ServerState
 
 @pytest.fixture
 async def scene() -> Scene:
-    """The middle of a demo, with more behind it than a small terminal can show."""
+    """A running demo with more events than a small terminal can show."""
     scene = Scene()
     for name, role in (("s1", "killed"), ("s2", "leader"), ("s3", "follower")):
         scene.servers[name] = ServerState(name, "127.0.0.1:12345", role, 3, 1234, 1230)
@@ -49,7 +49,7 @@ async def test_the_panel_fits_the_terminal_and_shows_the_newest(
 
 
 async def test_lines_say_each_thing_once(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:
-    """However often they are painted; colours and cursor movements stay out."""
+    """Repainting repeats nothing, and the lines have no terminal control codes."""
     async with showing(Lines(), scene):
         scene.tell("the end")
 
@@ -59,7 +59,9 @@ async def test_lines_say_each_thing_once(scene: Scene, capsys: pytest.CaptureFix
     assert "\x1b" not in out
 
 
-async def test_quiet_is_quiet(scene: Scene, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_quiet_display_prints_nothing(
+    scene: Scene, capsys: pytest.CaptureFixture[str]
+) -> None:
     """With `--json` the summary is all that is printed."""
     async with showing(choose(quiet=True), scene):
         scene.tell("the end")
@@ -70,7 +72,7 @@ async def test_quiet_is_quiet(scene: Scene, capsys: pytest.CaptureFixture[str]) 
 
 @pytest.mark.parametrize("term", ["dumb", "unknown", ""])
 def test_a_dumb_terminal_gets_lines(term: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing is painted where nothing can be."""
+    """A dumb terminal cannot show the panel."""
     monkeypatch.setenv("TERM", term or "dumb")
     monkeypatch.setattr("sys.stdout", Terminal())
 
@@ -78,7 +80,7 @@ def test_a_dumb_terminal_gets_lines(term: str, monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_a_terminal_gets_the_panel(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With rich installed, as the tests have it."""
+    """This needs rich, which the test environment has."""
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr("sys.stdout", Terminal())
 
@@ -89,5 +91,5 @@ class Terminal(io.StringIO):
     """A stream that claims to be a terminal."""
 
     def isatty(self) -> bool:
-        """Claim it."""
+        """Claim to be a terminal."""
         return True

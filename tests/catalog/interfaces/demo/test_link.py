@@ -1,4 +1,4 @@
-"""A link between data centres: what it lets pass, when it arrives, how much is on the way."""
+"""Tests of the simulated WAN link: loss, latency and capacity."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_a_link_loses_the_share_that_it_should() -> None:
 
 
 def test_latency_is_the_delay_and_a_part_of_the_jitter() -> None:
-    """Another part each time."""
+    """The jitter is drawn for each packet."""
     link = Link(delay=0.04, jitter=0.01, random=Random(7))
     latencies = {link.latency() for _ in range(100)}
 
@@ -27,8 +27,8 @@ def test_latency_is_the_delay_and_a_part_of_the_jitter() -> None:
     assert 0.04 <= min(latencies) < max(latencies) <= 0.05
 
 
-def test_things_arrive_at_their_time() -> None:
-    """Whatever the order in which they were sent; at the same time, in that order."""
+def test_packets_are_ordered_by_arrival_time() -> None:
+    """Packets with the same arrival time keep the order in which they were sent."""
     transit = Transit[str](room=10)
     for thing, arrival in (("late", 3.0), ("a", 1.0), ("b", 1.0), ("early", 0.5)):
         assert transit.put(thing, arrival=arrival)
@@ -41,7 +41,7 @@ def test_things_arrive_at_their_time() -> None:
     assert transit.deadline == inf
 
 
-def test_what_finds_no_room_is_lost() -> None:
+def test_a_full_queue_drops_packets() -> None:
     """The queue is bounded, and says so."""
     transit = Transit[int](room=2)
 

@@ -18,7 +18,7 @@ from catalog.interfaces.demo.processes import ChildDied, Supervisor
 
 
 def runs(process_id: int) -> bool:
-    """Whether a process of this id exists and is no zombie."""
+    """Return whether a process with this ID exists and is not a zombie."""
     try:
         status = Path(f"/proc/{process_id}/stat").read_text()
     except OSError:
@@ -60,7 +60,7 @@ async def test_a_child_runs_a_module_with_its_arguments(
 async def test_a_child_that_ends_by_itself_ends_the_watch(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
-    """The error names the child, its status and its last words."""
+    """The error names the child, its status and its last log line."""
     name = module("import sys; sys.exit('no such luck')")
     supervisor.start("unlucky", name)
 
@@ -110,7 +110,7 @@ def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_a_child_dies_with_its_parent(module: Callable[[str], str]) -> None:
-    """Also when the parent is killed and can clear nothing away."""
+    """This holds even if the parent is killed and cannot clean up."""
     name = module("import os, time; print(os.getpid(), flush=True); time.sleep(60)")
     parent = subprocess.Popen(
         [sys.executable, "-c", PARENT, name], stdout=subprocess.PIPE, text=True

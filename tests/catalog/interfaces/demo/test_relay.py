@@ -42,14 +42,14 @@ class Place:
 
 @pytest.fixture
 async def relay(nursery: trio.Nursery) -> Relay:
-    """Two data centres, some way apart, on good lines."""
+    """A relay between two data centres, with delay but without loss."""
     links = {ends: Link(delay=DELAY) for ends in (("dc1", "dc2"), ("dc2", "dc1"))}
     return Relay(nursery, links)
 
 
 @pytest.fixture
 async def places(relay: Relay) -> AsyncIterator[tuple[Place, Place]]:
-    """A server in each."""
+    """One server in each data centre."""
     places = []
     for datacenter, host in (("dc1", "127.0.1.1"), ("dc2", "127.0.2.1")):
         port = await open_sockets((host, 0))
@@ -63,7 +63,7 @@ async def places(relay: Relay) -> AsyncIterator[tuple[Place, Place]]:
 
 
 async def test_a_datagram_comes_from_its_senders_gate(places: tuple[Place, Place]) -> None:
-    """Later than it was sent; so an answer to where it came from finds the same way back."""
+    """It is delayed, and a reply to its source address takes the same path back."""
     here, there = places
     began = trio.current_time()
 
@@ -79,7 +79,7 @@ async def test_a_datagram_comes_from_its_senders_gate(places: tuple[Place, Place
 async def test_a_cut_loses_datagrams_until_it_is_healed(
     relay: Relay, places: tuple[Place, Place]
 ) -> None:
-    """In one direction only, if only that is cut."""
+    """A cut can affect a single direction."""
     here, there = places
     relay.links["dc1", "dc2"].cut = True
     here.port.send_nowait(b"lost", there.gate)
@@ -94,7 +94,7 @@ async def test_a_cut_loses_datagrams_until_it_is_healed(
 async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
     places: tuple[Place, Place],
 ) -> None:
-    """More than fits on the way at a time, both ways, with a half-closed end."""
+    """The data exceeds the relay's buffer, flows both ways, and one end is half-closed."""
     here, there = places
     text = bytes(range(256)) * 40_000
 
@@ -156,7 +156,7 @@ async def test_what_leaves_a_data_centre_is_counted(
 async def test_a_server_that_starts_anew_keeps_its_gate(
     relay: Relay, places: tuple[Place, Place]
 ) -> None:
-    """At whichever port it is now."""
+    """The gate forwards to the server's new port."""
     here, there = places
     again = await open_sockets(("127.0.2.1", 0))
     gate = await relay.publish("dc2", f"127.0.2.1:{again.address[1]}")

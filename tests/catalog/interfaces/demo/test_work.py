@@ -39,7 +39,7 @@ def instance(port: int, id: str = "words-1") -> Instance:
 
 
 def test_words_are_counted_without_regard_to_case() -> None:
-    """Digits, underscores and marks are no letters."""
+    """Digits, underscores and marks are not letters."""
     expected = {"words": 6, "distinct": 3, "favourite": "the"}
 
     assert expected == count_words("The cat, the_dog; THE 42 cat")
@@ -133,7 +133,7 @@ def test_values_differ_from_key_to_key() -> None:
 
 
 async def test_a_monitor_knows_the_list_and_the_counts() -> None:
-    """Lists replace each other, counts are the last ones said, the rate is of the last two."""
+    """It keeps the latest list and counts, and computes the rate from the last two reports."""
     monitor = ConsumerMonitor(ConsumerReport())
     counts = {"wrong": 0, "errors": {"a": 1}}
     monitor.take({"list": ["a", "b"], "index": 4}, now=0.0)
@@ -161,7 +161,7 @@ def test_a_monitor_notices_an_older_list() -> None:
 
 
 async def test_a_monitor_reports_unexpected_errors() -> None:
-    """No call to one that lived may fail, no answer be wrong, and the list is as it must be."""
+    """It reports failed calls to live providers, wrong answers and a wrong provider list."""
     scene = Scene()
     monitor = ConsumerMonitor(scene.consumer)
     monitor.take({"list": ["a"], "index": 4}, now=0.0)

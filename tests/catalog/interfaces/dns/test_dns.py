@@ -14,7 +14,7 @@ from catalog.interfaces.dns.settings import DnsSettings
 
 
 async def test_names_are_known_while_no_server_answers(agents, nursery, eventually):
-    """If the agent may keep copies."""
+    """This needs the setting `use_cache`."""
     server = await agents.start_server("s1", bootstrap_expect=1)
     await server.wait_leader()
     client = await agents.start("c1", join=[server.address])
@@ -36,5 +36,5 @@ async def test_names_are_known_while_no_server_answers(agents, nursery, eventual
 
 
 async def has_copy(agent):
-    """Whether the agent answers by itself."""
+    """Return whether the agent answers from its cache."""
     return (await agent.lookup("web", max_age=60.0)).cached

@@ -80,7 +80,7 @@ def test_a_data_centre_may_follow_the_kind(form, name, meaning):
 
 
 def test_a_data_centre_may_be_called_dc():
-    """It needs no mark, as any other."""
+    """It needs no marker, like any other data centre."""
     assert (ServiceName("web"), "dc") == parse("web.service.dc.consul")
     assert (ServiceName("web"), "dc") == parse("web.service.dc.dc.consul")
 

@@ -88,7 +88,7 @@ def test_shuffling_does_not_change_the_selection():
     st.integers(200, 2000),
 )
 def test_every_message_can_be_read_and_fits(pairs, size_max):
-    """Whatever the names, and wherever it is cut."""
+    """This holds for any names and any size limit."""
     records = [srv(number, len(label).to_bytes() + label + b"\0") for number, label in pairs]
 
     data = to_wire(Message(7, 0x8000, QUESTION, records), size_max=size_max)

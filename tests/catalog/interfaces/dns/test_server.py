@@ -75,7 +75,7 @@ def instance(number: int, status: Status = Status.PASSING, **more) -> Service:
 
 
 async def test_instances_are_found_by_name_and_tag(agent, serve):
-    """In any case, with or without a data centre, and in the notation of RFC 2782."""
+    """Names may have any case, a data centre, or the notation of RFC 2782."""
     address = await serve()
     await agent.register(instance(1, tags=("Blue",)))
     await agent.register(instance(2))
@@ -275,7 +275,7 @@ async def test_a_port_in_use_is_an_error_with_the_address(agent, serve):
 
 
 async def test_a_client_always_gets_the_same_selection_of_a_large_service(agent, serve):
-    """HAProxy takes a server that is missing in one response for a server that has failed."""
+    """HAProxy treats a server that is missing from one response as failed."""
     address = await serve()
     for number in range(1, 61):
         await agent.register(instance(number))

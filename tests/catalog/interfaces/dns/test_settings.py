@@ -8,8 +8,8 @@ from catalog.errors import ConfigError
 from catalog.interfaces.dns.settings import DnsSettings
 
 
-def test_without_settings_it_answers_as_consul():
-    """In its domain, with records that are not kept."""
+def test_the_defaults_are_those_of_consul():
+    """The domain is `consul`, and records are not cached."""
     settings = DnsSettings()
 
     assert ("consul", 0, 0, ()) == (

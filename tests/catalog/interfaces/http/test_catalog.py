@@ -99,7 +99,7 @@ async def test_services_are_listed_with_their_tags(web):
     await web.put("agent/service/register", json={"name": "web"})
 
     found = (await web.get("catalog/services")).json()
-    found.pop(SERVERS, None)  # the leader writes it when it gets round to it
+    found.pop(SERVERS, None)  # the leader registers it asynchronously
     assert {"db": ["a", "b"], "web": []} == found
     answer = await web.get("catalog/services", params={"filter": "ServiceName == web"})
     assert {"web": []} == answer.json()

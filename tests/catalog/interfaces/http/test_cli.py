@@ -40,7 +40,7 @@ async def child(ports):
 
 
 async def test_one_command_starts_both_interfaces(child, ports):
-    """What is registered by HTTP is found by DNS. A signal ends the process with status 0."""
+    """A service that is registered by HTTP is found by DNS. SIGTERM gives status 0."""
     _, http, dns_port = ports
     async with httpx.AsyncClient(
         base_url=f"http://127.0.0.1:{http}/v1/", trust_env=False, timeout=10, verify=False

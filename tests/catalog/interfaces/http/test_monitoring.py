@@ -39,7 +39,7 @@ async def test_the_command_and_the_endpoint_return_the_same_history(agent, web, 
 
 
 async def test_the_overview_finds_a_flapping_check(agent, web):
-    """Also at a moment in which it passes."""
+    """It finds the check even while the check passes."""
     version = (await web.get("overview")).headers["X-Consul-ContentHash"]
     for status in (Status.CRITICAL, Status.PASSING) * 3:
         await set_status(agent, status)
@@ -86,7 +86,7 @@ async def test_a_lock_has_times_and_its_expiry_a_cause(agent, web, eventually):
 
 
 async def test_errors_say_what_to_do(web):
-    """For a time before the history, for an invalid one, and for a page that is disabled."""
+    """This covers a time before the history, an invalid time, and a disabled page."""
     assert "choose a later time" in (await web.get("history/instances?at=2001-01-01")).text
     assert 400 == (await web.get("history/instances?at=noon")).status_code
     assert "ui = true" in (await web.get("http://agent/ui/")).text

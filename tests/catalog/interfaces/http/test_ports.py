@@ -161,7 +161,7 @@ async def test_other_addresses_check_the_host_only_on_request(allowed, status):
 
 
 async def test_reads_and_writes_have_separate_limits(nursery):
-    """Clients are told apart by address, and heartbeats pass the common limit."""
+    """Clients are distinguished by address, and heartbeats pass the common limit."""
     port = await start(nursery, "127.0.0.1:0", read_rate_per_client=0.001, write_rate=0.001)
     url = f"http://127.0.0.1:{port}"
     async with client(url) as one, client(url, local_address="127.0.0.2") as other:

@@ -194,7 +194,7 @@ def test_a_service_of_the_catalog_is_flat():
 
 
 def test_extensions_are_returned_as_they_were_sent():
-    """In all forms of a service, and in checks."""
+    """This holds for all forms of a service, and for checks."""
     service = evolve(SERVICE, extensions={"Ports": '[{"Name":"http"}]', "Proxy": '{"Mode":"x"}'})
     one = evolve(INSTANCE, service=service)
 

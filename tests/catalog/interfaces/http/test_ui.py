@@ -83,7 +83,7 @@ def test_the_page_follows_an_election_an_outage_and_a_restart(visit, tmp_path):
 
 
 def test_a_failing_service_shows_its_cause_as_text(visit, server):
-    """On a narrow screen; the history then shows the instance as it was before."""
+    """The screen is narrow. The history then shows the instance's earlier state."""
     name, output = "<i>pay</i> & more?", "<u>connection refused</u>"
     check = {"CheckID": "up", "TTL": "1h", "Status": "passing"}
     page = visit(server, "cluster", viewport={"width": 360, "height": 700})
@@ -128,7 +128,7 @@ def test_two_users_edit_one_key_and_no_edit_is_lost(visit, server):
 
 
 def test_the_page_shows_what_the_token_may_read(visit, server):
-    """Nothing without a token, and the reason with a wrong one."""
+    """It shows nothing without a token, and an error with a wrong one."""
     page = visit(server, "cluster", token="")
     expect(page.locator("main")).to_contain_text("enter a token")
     for secret, result in (("wrong", "Access is denied"), ("root", "127.0.0.1")):

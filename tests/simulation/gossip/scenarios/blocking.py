@@ -14,8 +14,9 @@ each activity. So what a block does to them is this:
   while the answer to its accusation waits in the buffer unread.
 - What arrives waits, and is read at the end of the block, after the tasks that hung have gone on.
 
-Our own driver is one task: it hangs as a whole, reads first, and then looks at the clock. That is
-kinder; the harder case is measured here, because the published figures are of it.
+Our own driver is one task: it hangs as a whole, reads first, and then looks at the clock. That
+causes fewer false positives; the harder case is measured here, because the published figures are of
+it.
 """
 
 from __future__ import annotations

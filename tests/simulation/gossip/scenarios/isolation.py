@@ -1,9 +1,9 @@
 """False failure reports after some members were isolated, or their machines suspended.
 
-A member that receives nothing takes all others for dead. When it returns, it must not persuade the
+A member that receives nothing considers all others dead. When it returns, it must not persuade the
 members that were connected all the time, and must not go on accusing. *False report*: a member
 reports that another one has failed, although both have been connected for some time, or the
-observer at least has heard from others again.
+observer at least receives messages again.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ class Absence:
 
     members: int
     mode: Mode = Mode.RUNNING
-    """Whether the processes run meanwhile; if they do, the network is cut."""
+    """The state of the absent processes. If they keep running, the network is cut."""
     apart: bool = False
-    """Whether they are isolated from each other, too."""
+    """True if they are also isolated from each other."""
     delay: float = 0.0
     """Seconds by which each one is absent later than the one before."""
 
@@ -45,7 +45,7 @@ KINDS = {
 }
 
 SECONDS = (5.0, 10.0, 15.0, 25.0, 30.0, 60.0, 120.0)
-"""How long an absence lasts; each seed draws one."""
+"""The possible durations of an absence; each seed draws one."""
 
 META_BYTES = 150
 """Metadata of each member; a registry's agents have about as much."""
@@ -58,7 +58,7 @@ AFTER = 30.0
 
 GRACE = 5.0
 """Seconds after its return in which a member may still be reported as failed: its suspicion may
-have ended just before it was heard."""
+have ended just before its refutation arrived."""
 
 
 def isolation(
@@ -122,7 +122,7 @@ class Watch:
     returned: dict[Name, float]
     """When each absent member has returned."""
     deaf: dict[Name, None]
-    """Members that were isolated and have not heard another member since then."""
+    """Members that were isolated and have not received a message since then."""
     false: list[type[Notification]] = field(factory=list)
 
     def listen(self, now: float, host: Host, notification: Notification) -> None:

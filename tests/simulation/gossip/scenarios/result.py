@@ -9,8 +9,7 @@ from typing import Any, TypeAlias, TypeVar
 from attrs import define, field, frozen
 
 Each: TypeAlias = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
-"""How a scenario has its runs done, which do not depend on each other: ``map``, or the like in
-several processes."""
+"""A function like ``map`` that performs a scenario's independent runs, possibly in parallel."""
 
 Cell = TypeVar("Cell", bound=tuple[Any, ...])
 Found = TypeVar("Found")
@@ -21,7 +20,7 @@ def run_cells(
 ) -> Iterator[tuple[Cell, list[Found]]]:
     """Run every seed of every cell; give what was found, cell by cell.
 
-    `measure` takes a cell with a seed behind it.
+    `measure` takes a cell followed by a seed.
     """
     cells = list(cells)
     found = iter(each(measure, [(*cell, seed) for cell in cells for seed in seeds]))

@@ -16,7 +16,7 @@ from tests.simulation.gossip.world import World
 SIZES = (100, 300, 1_000)
 FIRST, REST = 5.0, 20.0
 FLAT = 2.0
-"""How many times the cost of a member may grow from the smallest group to the largest."""
+"""The largest allowed ratio of the cost per member between the largest and the smallest group."""
 
 
 def scale(*, clock: Callable[[], float], nodes: int | None = None, first: int = 0) -> Result:

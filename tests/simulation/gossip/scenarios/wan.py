@@ -1,8 +1,8 @@
 """Three data centres, whose servers are one cluster with WAN settings, over links that are poor.
 
-Each link between data centres takes 150 ms there and back, and loses one datagram in fifty. Besides
-one may carry nothing in one direction, or nothing at all, while both ends still reach the third
-data centre. No member may be reported as failed, because indirect probes still reach it.
+Each link between data centres takes 150 ms there and back, and loses one datagram in fifty. In
+addition, one link may fail in one or both directions, while both ends still reach the third data
+centre. No member may be reported as failed, because indirect probes still reach it.
 """
 
 from __future__ import annotations

@@ -39,8 +39,8 @@ __all__ = ["REUNION_SECONDS", "Borders", "Fate"]
 SETTLED_SECONDS = 15.0
 """The time after its last fault in which a data centre must elect a leader."""
 REUNION_SECONDS = 60.0
-"""Until all servers know each other once the links are whole: each tries to reach one that failed
-every 30 s."""
+"""The time limit for all servers to know each other after the links heal. Each server tries to
+reach a failed one every 30 s."""
 STEADY_SECONDS = 60.0
 """After a change a server may be considered failed although it works again. Each server exchanges
 its list of members with another one every 30 s, and corrects such a mistake then at the latest."""
@@ -72,7 +72,7 @@ class Borders:
     """The outcome of each marked write, by its mark."""
     counts: Counter[str] = field(factory=Counter)
     _apart: dict[tuple[str, str], float] = field(factory=dict)
-    """When two servers could last not exchange messages, if that is over."""
+    """The end of the last period in which two servers could not exchange messages."""
     _deaths: dict[tuple[str, str], float] = field(factory=dict)
     """The time of the last failure that each server reported of each other one."""
 

@@ -42,7 +42,7 @@ LOSS = 0.02
 RAFT = evolve(chaos.RAFT, heartbeat=0.3, election_timeout=1.5)
 """Slower than in a single data centre: most of the work is heartbeats."""
 PHASES = 10.0, 30.0, 100.0
-"""Seconds for which the links stay as they are: long enough for what they make gossip believe."""
+"""The durations of a phase in seconds, long enough for gossip to react to the faults."""
 
 
 def run(seed: int, *, datacenters: int = 2, seconds: float = 120.0) -> chaos.Report:
@@ -103,7 +103,7 @@ class Federation:
 
     @classmethod
     def of(cls, random: Random, datacenters: int) -> Self:
-        """Return so many of them, with users at work."""
+        """Create this many data centres, with running users."""
         lans = [Lan(f"dc{one}", clients=("c1", "c2")) for one in range(1, datacenters + 1)]
         observers = {lan.datacenter: Invariants(lambda: world.now) for lan in lans}
         world = World(

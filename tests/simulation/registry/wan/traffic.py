@@ -53,7 +53,7 @@ def table() -> Iterator[str]:
 def measure(
     datacenters: int, servers: int, clients: int, *, seconds: float = SECONDS, seed: int = 0
 ) -> Traffic:
-    """Let so many agents be at rest for a while, and count."""
+    """Let this many agents be at rest for a while, and count."""
     lans = [
         Lan(
             f"dc{number}",
