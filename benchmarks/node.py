@@ -158,17 +158,17 @@ def proposals(server: Server, size: int, many: int) -> Load:
     return Load(partial(server.propose_many, (payload,) * many), many=many)
 
 
-async def read_commands(obey: Callable[[dict[str, Any]], Awaitable[None]]) -> None:
+async def read_commands(execute: Callable[[dict[str, Any]], Awaitable[None]]) -> None:
     """Execute the commands on standard input until it ends."""
     pending = b""
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
         async for data in stdin:
             *lines, pending = (pending + data).split(b"\n")
             for line in lines:
-                await obey(json.loads(line))
+                await execute(json.loads(line))
 
 
-async def obey(
+async def execute(
     server: Server, machine: Null, nursery: trio.Nursery, command: dict[str, Any]
 ) -> None:
     """Execute one command."""
@@ -215,7 +215,7 @@ async def serve(options: argparse.Namespace) -> None:
         gc.collect()
         gc.freeze()
         say(ev="ready")
-        await read_commands(partial(obey, server, machine, nursery))
+        await read_commands(partial(execute, server, machine, nursery))
         nursery.cancel_scope.cancel()
 
 

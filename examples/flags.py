@@ -11,7 +11,7 @@ if all servers are down. docs/extending.md goes through it.
 Prints:
     ann bob cem vote
     the application switched a flag: dark-mode is True
-    it hears of a change: dark-mode is False
+    it sees a change: dark-mode is False
     its server is gone, another answers: dark-mode is True
     all servers are gone: dark-mode is True
 """
@@ -283,7 +283,7 @@ async def tell() -> None:
                 await replicas["bob"].do(Flags.switch, "dark-mode", to=False)
                 while copy.is_on("dark-mode"):
                     await copy.changed.wait()
-                print("it hears of a change: dark-mode is", copy.is_on("dark-mode"))
+                print("it sees a change: dark-mode is", copy.is_on("dark-mode"))
                 scopes[copy.server].cancel()
                 await copy.switch("dark-mode", to=True)
                 print("its server is gone, another answers: dark-mode is", copy.is_on("dark-mode"))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import hashlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ import trio
 from hypothesis import HealthCheck, Phase, settings
 from trio.testing import MockClock
 
+from quorum.testing.scheduling import seeded
 from tests.clocks import holding, without_pauses
 
 SEED_VARIABLE = "QUORUMKIT_SEED"
@@ -59,6 +61,13 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     patch = pytest.MonkeyPatch()
     patch.setattr(trio, "run", without_pauses(trio.run))
     session.config.add_cleanup(patch.undo)
+
+
+@pytest.fixture(autouse=True)
+def repeatable_task_order() -> Iterator[None]:
+    """Seed trio's random order of tasks, so that a test in virtual time always takes one path."""
+    with seeded(0):
+        yield
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ import dns.message
 import dns.query
 import httpx
 
-from tests.test_runbooks import ROOT, Night, night
+from tests.test_runbooks import ROOT, Deployment, deployment
 
-__all__ = ["night"]
+__all__ = ["deployment"]
 
 HOSTS = {"s1": 1, "s2": 2, "s3": 3, "s4": 4, "c1": 11}
 EACH = "# on each agent, with its name in $NAME"
@@ -38,7 +38,7 @@ def runbooks(page: str) -> dict[str, list[str]]:
     return {title: blocks for title, blocks in zip(parts[1::2], found, strict=True) if blocks}
 
 
-def follow(night: Night, *blocks: str) -> str:
+def follow(deployment: Deployment, *blocks: str) -> str:
     """Run blocks in the directory that all machines share as /etc/catalog."""
     on = r"export CATALOG_CONFIG=/etc/catalog/\1.toml"
     each = [
@@ -47,56 +47,56 @@ def follow(night: Night, *blocks: str) -> str:
         for name in (("s1", "s2", "s3", "c1") if EACH in block else ("",))
     ]
     scripts = (re.sub(r"(?m)^# on (\w+)$", on, block) for block in each)
-    night.places["/var/log/catalog"] = str(night.home / "backups")
-    return "".join(night.run(f"cd /etc/catalog\n{TOKEN}\n{script}") for script in scripts)
+    deployment.places["/var/log/catalog"] = str(deployment.home / "backups")
+    return "".join(deployment.run(f"cd /etc/catalog\n{TOKEN}\n{script}") for script in scripts)
 
 
-def configure(night: Night, key_file: str) -> None:
+def configure(deployment: Deployment, key_file: str) -> None:
     """Write the files of all agents from those in `deploy/`."""
-    directory = night.home / "etc"
+    directory = deployment.home / "etc"
     for name, host in HOSTS.items():
         example = ROOT / "deploy" / ("catalog-client.toml" if name == "c1" else "catalog.toml")
         text = example.read_text().replace("s1", name).replace("127.0.0.1", f"10.0.0.{host}")
         text = text.replace('bind = "10.0.0.1:', f'bind = "10.0.0.{host}:')
         text = text.replace("GOSSIP-KEY", (directory / key_file).read_text().strip())
-        (directory / f"{name}.toml").write_text(night.place(text + QUICK))
+        (directory / f"{name}.toml").write_text(deployment.place(text + QUICK))
 
 
-def enable_access_control(night: Night) -> None:
+def enable_access_control(deployment: Deployment) -> None:
     """Follow that runbook: a client without a token can write after each step but the last."""
-    host, statuses = night.place("10.0.0.11"), []
+    host, statuses = deployment.place("10.0.0.11"), []
     for blocks in runbooks("access-control.md").values():
-        follow(night, *blocks)
+        follow(deployment, *blocks)
         answer = httpx.put(f"http://{host}:8500/v1/kv/old", timeout=30, trust_env=False)
         statuses.append(answer.status_code)
     assert [200, 200, 200, 200, 403] == statuses
-    logs = "".join(path.read_text() for path in (night.home / "run").glob("*.log"))
+    logs = "".join(path.read_text() for path in (deployment.home / "run").glob("*.log"))
     assert "would be denied: anonymous token lacks permission 'key:write' on \"old\"" in logs
     assert dns.query.tcp(dns.message.make_query("s1.node.consul", "A"), host, 30, 8600).answer
-    with (night.home / "etc" / "s4.toml").open("a") as file:
+    with (deployment.home / "etc" / "s4.toml").open("a") as file:
         file.write('[acl]\nenabled = true\ndefault_policy = "deny"\n')
 
 
-def test_an_operator_follows_the_production_page(night):
+def test_an_operator_follows_the_production_page(deployment):
     """A key survives a restore, lost disks and a replaced server; the log explains a check."""
     steps = runbooks("production.md")
-    follow(night, *steps.pop("Create certificates and a gossip key"))
-    configure(night, "gossip.key")
+    follow(deployment, *steps.pop("Create certificates and a gossip key"))
+    configure(deployment, "gossip.key")
     for title, blocks in steps.items():
         if title == "Restore a backup":
-            follow(night, "# on s2\ncatalog kv delete color")
+            follow(deployment, "# on s2\ncatalog kv delete color")
         if title == "A majority of the servers is lost":
-            night.cut_power("catalog@s1", "catalog@s2")
-            shutil.rmtree(night.home / "registry" / "s1")
-        follow(night, *blocks)
+            deployment.cut_power("catalog@s1", "catalog@s2")
+            shutil.rmtree(deployment.home / "registry" / "s1")
+        follow(deployment, *blocks)
         if title == "Rotate the gossip key":
-            configure(night, "new-gossip.key")
-            enable_access_control(night)
+            configure(deployment, "new-gossip.key")
+            enable_access_control(deployment)
 
-    assert "green" == follow(night, "# on c1\ncatalog kv get color")
-    peers = follow(night, "# on c1\ncatalog operator peers")
+    assert "green" == follow(deployment, "# on c1\ncatalog kv get color")
+    peers = follow(deployment, "# on c1\ncatalog operator peers")
     assert ["s2", "s3", "s4"] == re.findall(r"(?m)^(s\d) .* voter", peers)
-    log = (night.home / "run" / "catalog@c1.log").read_text()
+    log = (deployment.home / "run" / "catalog@c1.log").read_text()
     assert re.match(r"\d{4}-\d\d-\d\d .* data directory: .* TLS on, gossip encryption on", log)
     assert "web is critical: check 'service:web': GET http://" in log
 

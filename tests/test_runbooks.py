@@ -53,7 +53,7 @@ def commands() -> dict[str, str]:
 
 
 @define
-class Night:
+class Deployment:
     """Three simulated machines, and a shell for the operator."""
 
     home: Path
@@ -102,7 +102,7 @@ class Night:
 
 
 @pytest.fixture
-def night(tmp_path: Path) -> Iterator[Night]:
+def deployment(tmp_path: Path) -> Iterator[Deployment]:
     """Three machines on which nothing runs yet; all that runs at the end is ended."""
     random = Random()
     for name in ("bin", "run", "lib", "registry", "etc", "backups"):
@@ -122,45 +122,47 @@ def night(tmp_path: Path) -> Iterator[Night]:
     tool.write_text(f'#!/bin/sh\nexec "{sys.executable}" -IS "{FAKE}" "$@"\n')
     tool.chmod(0o755)
     try:
-        yield Night(tmp_path, places)
+        yield Deployment(tmp_path, places)
     finally:
         for path in (tmp_path / "run").glob("*.pid"):
             os.kill(int(path.read_text()), signal.SIGKILL)
 
 
-def befall(night: Night, title: str) -> None:
+def cause_incident(deployment: Deployment, title: str) -> None:
     """Cause the incident that a runbook handles."""
-    library = night.home / "lib"
+    library = deployment.home / "lib"
     match title:
         case "A disk is lost, or damaged":
-            night.run("systemctl stop kv@n3")
+            deployment.run("systemctl stop kv@n3")
             journal = min((library / "n3").glob("journal-*"))
             data = bytearray(journal.read_bytes())
             data[40] ^= 1
             journal.write_bytes(data)
         case "Restore a backup":
-            night.ask("1", "DELETE")
+            deployment.ask("1", "DELETE")
         case "A majority is lost for good":
-            night.cut_power("kv@n1", "kv@n2", "kv@n3")
+            deployment.cut_power("kv@n1", "kv@n2", "kv@n3")
             for name in ("n1", "n2"):
                 shutil.rmtree(library / name)
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
 @pytest.mark.parametrize("story", STORIES)
-def test_a_runbook_leads_where_it_says(night, story):
+def test_a_runbook_leads_where_it_says(deployment, story):
     """Every command succeeds, and what was written before is there at every server after it."""
     settings = (ROOT / "deploy" / "kv.toml").read_text()
-    (night.home / "etc" / "kv.toml").write_text(night.place(settings))
-    night.run(f"{commands()['Runbooks']}\nsystemctl enable --now kv@n1 kv@n2 kv@n3; ready 10.0.0.3")
-    assert "ok\n" == night.ask("1", "PUT")
+    (deployment.home / "etc" / "kv.toml").write_text(deployment.place(settings))
+    deployment.run(
+        f"{commands()['Runbooks']}\nsystemctl enable --now kv@n1 kv@n2 kv@n3; ready 10.0.0.3"
+    )
+    assert "ok\n" == deployment.ask("1", "PUT")
 
     for title in STORIES[story]:
-        befall(night, title)
-        night.run(f"{commands()['Runbooks']}\n{commands()[title]}")
+        cause_incident(deployment, title)
+        deployment.run(f"{commands()['Runbooks']}\n{commands()[title]}")
 
     hosts = ("3",) if "fires" in story else ("1", "2", "3")
-    assert ["green"] * len(hosts) == [night.ask(host) for host in hosts]
+    assert ["green"] * len(hosts) == [deployment.ask(host) for host in hosts]
 
 
 def test_every_runbook_is_followed():

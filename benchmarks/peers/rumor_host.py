@@ -51,7 +51,7 @@ class Host:
                         about: Any = event
                         say(ev=kind.lower(), at=name, about=about.member.name, t=monotonic())
 
-    async def obey(self, order: dict[str, Any]) -> None:
+    async def execute(self, order: dict[str, Any]) -> None:
         """Execute one command."""
         match order["do"]:
             case "start":
@@ -81,7 +81,7 @@ async def main() -> None:
         host = Host(nursery, config, keyring)
         orders = trio.wrap_file(sys.stdin)
         async for line in orders:
-            await host.obey(json.loads(line))
+            await host.execute(json.loads(line))
         nursery.cancel_scope.cancel()
 
 

@@ -52,7 +52,7 @@ def question(agent: Agent, what: str, name: str) -> Callable[[], Awaitable[objec
             raise ValueError(f"no load is called {what!r}")
 
 
-async def obey(agent: Agent, nursery: trio.Nursery, command: dict[str, Any]) -> None:
+async def execute(agent: Agent, nursery: trio.Nursery, command: dict[str, Any]) -> None:
     """Execute one command."""
     match command.pop("cmd"):
         case "role":
@@ -93,7 +93,7 @@ async def serve(options: argparse.Namespace) -> None:
             await nursery.start(serve_http, app, f"127.0.0.1:{port}")
         nursery.start_soon(keep_trimming)
         say(ev="ready")
-        await read_commands(partial(obey, agent, nursery))
+        await read_commands(partial(execute, agent, nursery))
         nursery.cancel_scope.cancel()
 
 

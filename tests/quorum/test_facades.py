@@ -219,7 +219,7 @@ def test_asyncio_has_replicated_objects():
 def test_nothing_is_missing(facades):
     """Every method of a server, a session and a replicated object is there."""
     for original in (quorum.Server, quorum.Replica):
-        names = {name for name in dir(original) if not name.startswith("_")} - {"ask"}
+        names = {name for name in dir(original) if not name.startswith("_")} - {"submit"}
         assert names <= set(dir(getattr(facades, original.__name__)))
 
 

@@ -43,7 +43,7 @@ def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
 
 
 @broken(across("Crosstalk"))
-def event_told_at_home(patch: pytest.MonkeyPatch) -> None:
+def event_fired_locally(patch: pytest.MonkeyPatch) -> None:
     """An agent fires an event for another data centre locally."""
     is_elsewhere = Dispatcher.is_elsewhere
     patch.setattr(
@@ -56,7 +56,7 @@ def event_told_at_home(patch: pytest.MonkeyPatch) -> None:
 
 
 @broken(across("Copy|Order|Convergence|Age|Exception"))
-def followed_at_home(patch: pytest.MonkeyPatch) -> None:
+def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     """A subscription to another data centre continues in the local one."""
     ask = Scoped.ask
 
@@ -69,7 +69,7 @@ def followed_at_home(patch: pytest.MonkeyPatch) -> None:
 
 
 @broken(across("Crosstalk"))
-def origin_not_told(patch: pytest.MonkeyPatch) -> None:
+def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
     """A query reports remote instances as local."""
     execute = failover.execute
 

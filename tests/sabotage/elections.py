@@ -288,7 +288,7 @@ def stalled_disk_leads(patch):
 
 
 @broken(Named(TESTS + "test_timeout_now_of_another_term_or_sender_is_ignored"))
-def anybody_may_send_timeout_now(patch):
+def stale_timeout_now_accepted(patch):
     """The server accepts TimeoutNow from a leader of an older term."""
     handle = election.on_timeout_now
 

@@ -318,7 +318,7 @@ def one_round_of_probes(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(probe, "_next_target", sabotaged)
 
 
-@broken(Chaos("Exception|Rest|Farewell"))
+@broken(Chaos("Exception|Rest|Leave"))
 def any_ack_ends_the_probe(patch: pytest.MonkeyPatch) -> None:
     """Any ack ends the probe, regardless of its sender and sequence number."""
 
@@ -369,7 +369,7 @@ def leave_as_death(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(leave, "replace_record", sabotaged)
 
 
-@broken(Chaos("Walk|Farewell"))
+@broken(Chaos("Walk|Leave"))
 def leave_not_sent(patch: pytest.MonkeyPatch) -> None:
     """A member leaves without telling the others."""
 

@@ -317,7 +317,7 @@ def disk_loses_writes(patch):
     patch.setattr(SimulatedDisk, "_carry_out", sabotaged)
 
 
-class Moody(CommandMachine):
+class Raising(CommandMachine):
     """Refuses some commands, by raising."""
 
     def __init__(self):
@@ -339,7 +339,7 @@ class Moody(CommandMachine):
 @broken(
     Seeds(
         "State Machine Safety",
-        {"machine": Moody, "command": lambda chance: chance.choice((b"good", b"good", b"bad"))},
+        {"machine": Raising, "command": lambda chance: chance.choice((b"good", b"good", b"bad"))},
     )
 )
 def raising_command_ends_the_run(patch):

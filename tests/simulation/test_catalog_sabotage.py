@@ -15,10 +15,10 @@ QUICK = (
     "change_left_out",
     "datacenter_not_looked_at",
     "deregistered_left_there",
-    "followed_at_home",
+    "subscribed_locally",
     "lock_taken_from_its_holder",
     "machine_looks_at_its_clock",
-    "origin_not_told",
+    "origin_not_reported",
     "session_expires_early",
 )
 

@@ -21,7 +21,7 @@ from tests.simulation.raft.topologies import (
     two_way,
 )
 
-EVERYBODY = frozenset(range(5))
+ALL_SERVERS = frozenset(range(5))
 
 BARRED = {
     "star of four": ["e led, ad behind"],
@@ -78,10 +78,10 @@ def test_electability_depends_on_links_and_logs():
     """A candidate must reach a majority whose logs are not newer than its own."""
     star = links(5, "ab ac ad")
 
-    assert (0,) == Situation(star, 4, EVERYBODY).electable
+    assert (0,) == Situation(star, 4, ALL_SERVERS).electable
     assert () == Situation(star, 4, frozenset({1, 2, 4})).electable
     assert (0,) == Situation(star, 1, frozenset({1, 2, 4})).electable  # its last act: to tell a
-    assert () == Situation(links(5, "ab cd"), 0, EVERYBODY).electable
+    assert () == Situation(links(5, "ab cd"), 0, ALL_SERVERS).electable
 
 
 def test_topologies_without_progress_are_as_documented():
@@ -112,10 +112,10 @@ def test_three_servers_do_what_can_be_done_in_every_topology():
 def test_five_servers_do_what_can_be_done_in_every_topology():
     """With equal logs, one server with links to a majority is enough."""
     every = [
-        Situation(topology, each.leader, EVERYBODY)
+        Situation(topology, each.leader, ALL_SERVERS)
         for topology in two_way(5)
         for each in situations(topology)
-        if each.fresh == EVERYBODY
+        if each.fresh == ALL_SERVERS
     ]
 
     assert 90 == len(every)
@@ -144,14 +144,14 @@ def test_five_servers_bear_links_that_work_one_way():
         each
         for topology in one_way_family(5)
         for each in situations(topology)
-        if each.fresh == EVERYBODY
+        if each.fresh == ALL_SERVERS
     )
 
 
 def test_plain_raft_flaps_where_ours_does_not():
     """The chain: its end hears no leader, and deposes it again and again."""
     (chain,) = (topology for topology in named(5) if topology.name == "chain")
-    every = [Situation(chain, leader, EVERYBODY) for leader in range(5)]
+    every = [Situation(chain, leader, ALL_SERVERS) for leader in range(5)]
 
     assert sum(play(each, hold=30, config=PLAIN).elections for each in every) > 5
     assert sum(play(each, hold=30).elections for each in every) == 0

@@ -25,7 +25,7 @@ SPARES = ("n4", "n5", "n6", "n7")
 
 
 @define
-class DiskThief(Nemesis):
+class DiskLoss(Nemesis):
     """Takes a disk from time to time, and does what an operator would do then."""
 
     lost: Node | None = None
@@ -90,7 +90,7 @@ class DiskThief(Nemesis):
         return whole
 
 
-def trial(seed: int, *, steps: int) -> tuple[Trial, DiskThief]:
+def trial(seed: int, *, steps: int) -> tuple[Trial, DiskLoss]:
     random = Random(seed)
     config = Config(snapshot_entries=50, tail_entries=5)
     world = World(
@@ -103,7 +103,7 @@ def trial(seed: int, *, steps: int) -> tuple[Trial, DiskThief]:
         workload=ListsWorkload.draw(random),
         trace=Trace(keep=False),
     )
-    thief = DiskThief(world)
+    thief = DiskLoss(world)
     return Trial(seed, steps, len(VOTERS), world, thief), thief
 
 

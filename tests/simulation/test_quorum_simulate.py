@@ -270,12 +270,12 @@ def test_a_failing_run_says_how_to_see_it_and_how_to_repeat_it(monkeypatch, tmp_
 def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
     """The written trace may show another run, or be missing."""
 
-    async def moody(client):
+    async def raising(client):
         await trio.sleep(random.random())
         await client.propose(b"1")
         assert await client.read(lambda counter: counter.total) < 20
 
-    assert "the repetition was different" in found_in(Counter, moody)
+    assert "the repetition was different" in found_in(Counter, raising)
 
 
 def test_a_workload_that_never_gets_anywhere_has_tried_nothing():

@@ -105,8 +105,8 @@ def on_request_vote(
         return
     # "If a server receives a RequestVote within the minimum election timeout of hearing from a
     # current leader, it does not update its term or grant its vote" (§6). That leader may lead an
-    # older term than ours, if a third server told us of the newer one; its lease still relies on
-    # us.
+    # older term than ours, if we learned the newer one from a third server; its lease still
+    # relies on us.
     promised = state.config.check_quorum and not request.disrupt and _has_leader(state)
     if request.term > state.term:
         if promised:

@@ -146,7 +146,7 @@ async def receive(
         bodies = await read_bodies(stream, reader)
     message = _announced(bodies.pop(0))
     if bodies or reader.buffered:
-        raise ProtocolError("the sender left before it got the resume offset")
+        raise ProtocolError("the sender did not wait for the resume offset")
     receiver.received((Received(sender, message, identity),))
     mark = message.mark
     partial = resume_cache.take(sender, mark)

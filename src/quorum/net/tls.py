@@ -2,7 +2,7 @@
 
     dialler:  MAGIC (in clear), then the TLS handshake, then Hello and everything else inside it
 
-`MAGIC` stays in clear so that one port can still be told apart by its first bytes. Both ends show
+`MAGIC` stays in clear so that the protocols on one port differ in their first bytes. Both ends show
 a certificate of the common authority. It must contain the server name of their Hello: as a dNSName
 or URI among its subject alternative names, spelled exactly alike (wildcards and the common name do
 not count). So a certificate that the same authority issued to a client opens no connection between

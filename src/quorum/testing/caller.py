@@ -70,16 +70,16 @@ class Caller(Generic[M]):
     async def _answer(
         self, node: Node, event: Event, call: Call, *, unknown: Callable[[], QuorumError]
     ) -> Any:
-        world, heard = self._world, trio.Event()
+        world, done = self._world, trio.Event()
         if self._trial.stopped or not node.up:
             world.clients.abandoned([call])
             await trio.lowlevel.checkpoint()
             raise stopped()
-        call.heard = self._noticed(heard)
+        call.on_done = self._noticed(done)
         world.post(node, event)
         try:
             with trio.move_on_after(PATIENCE * world.config.election_timeout):
-                await heard.wait()
+                await done.wait()
         finally:
             if call.outcome is Outcome.OPEN:
                 world.clients.abandoned([call])

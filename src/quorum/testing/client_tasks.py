@@ -70,11 +70,11 @@ class ClientTasks(Generic[M]):
         with seeded(self.trial.seed):
             trio.run(self._play, clock=self._clock)
 
-    def noticed(self, heard: trio.Event) -> Callable[[], None]:
+    def noticed(self, done: trio.Event) -> Callable[[], None]:
         """Return a function that sets this event, and lets the clients continue."""
 
         def notice() -> None:
-            heard.set()
+            done.set()
             self._news = True
 
         return notice

@@ -161,8 +161,8 @@ class _Run(Generic[A]):
         self._record_fault(f"{name} starts again")
         nursery.start_soon(self._live, name, nursery)
 
-    def _record_fault(self, trouble: str) -> None:
-        self.faults.append(f"{trio.current_time():8.2f} s  {trouble}")
+    def _record_fault(self, fault: str) -> None:
+        self.faults.append(f"{trio.current_time():8.2f} s  {fault}")
 
     # Faults.
 

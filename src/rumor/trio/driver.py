@@ -185,7 +185,7 @@ class Driver:
         elif not event.name.startswith(RESERVED):
             self._publisher.publish(Question(event, self._reply))
         elif self._keys is not None and event.name == KEYS_QUERY:
-            self._deferred.append(QueryAnswered(event, self._keys.obey(event)))
+            self._deferred.append(QueryAnswered(event, self._keys.execute(event)))
 
     @asynccontextmanager
     async def _poll(self, event: QueryRequested) -> AsyncIterator[Poll]:

@@ -149,7 +149,7 @@ class ClusterKeys:
             report = await self._remove(other)
         return report
 
-    def obey(self, query: Query) -> bytes:
+    def execute(self, query: Query) -> bytes:
         """Carry out the operation in a query, and return the answer."""
         error = ""
         try:

@@ -96,7 +96,7 @@ class Wire:
         self._label = lru_cache(LABELS_MAX)(lambda recipient: label(cluster, recipient))
         self._mine = self._label(name)
         self._head = _VERSION + self._mine
-        self._anybody = self._label("")
+        self._any_member = self._label("")
 
     def pack(self, recipient: Name, message: bytes, gossip: Sequence[bytes] = ()) -> bytes:
         """Write a datagram to a member; message and gossip items come from :func:`encode`."""
@@ -133,7 +133,7 @@ class Wire:
         return data if packed is None else bytes((COMPRESSED,)) + data[1:head] + packed
 
     def _open_frame(self, body: bytes) -> Any:
-        return self._open(body, (self._mine, self._anybody), self._stream_bytes_max)
+        return self._open(body, (self._mine, self._any_member), self._stream_bytes_max)
 
     def _open(self, data: bytes, labels: tuple[bytes, ...], bytes_max: int) -> Any:
         if not data or data[0] not in (VERSION, COMPRESSED):

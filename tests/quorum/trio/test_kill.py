@@ -67,11 +67,11 @@ async def serve(name: str, directory: str, addresses: dict[str, str]) -> None:
         trio.open_nursery() as nursery,
     ):
         async for line in lines(trio.lowlevel.FdStream(os.dup(0))):
-            nursery.start_soon(obey, server, machine, json.loads(line))
+            nursery.start_soon(execute, server, machine, json.loads(line))
         nursery.cancel_scope.cancel()
 
 
-async def obey(server: Server, machine: Lists, request: dict[str, Any]) -> None:
+async def execute(server: Server, machine: Lists, request: dict[str, Any]) -> None:
     """Append to a list or read one, and answer in a line."""
     key, value = request["key"], request["value"]
     answer: dict[str, Any] = {"id": request["id"]}

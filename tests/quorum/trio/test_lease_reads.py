@@ -28,7 +28,7 @@ async def leader(nursery, autojump_clock):
     return servers[servers["a"].leader]
 
 
-async def test_a_lease_read_sees_the_newest_write_without_suspending(leader):
+async def test_a_lease_read_sees_the_newest_write_without_suspending(leader, autojump_clock):
     """The core is asked again after each step."""
     for _ in range(3):
         await leader.propose(b"x")
@@ -45,7 +45,7 @@ async def test_a_suspended_leader_does_not_trust_its_expired_lease(leader, autoj
         await leader.read_barrier(lease=True)
 
 
-async def test_a_loop_of_lease_reads_lets_other_tasks_run(leader):
+async def test_a_loop_of_lease_reads_lets_other_tasks_run(leader, autojump_clock):
     """The loop can thus be cancelled, and heartbeats continue."""
     with trio.testing.assert_checkpoints():
         for _ in range(READS_MAX + 1):

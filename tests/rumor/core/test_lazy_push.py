@@ -17,17 +17,15 @@ EVENT = UserEvent(7, "z", 0, 1, "deploy", b"v2")
 QUERY = Query(8, "z", 0, 2, "load?", b"", address_of("z"), 9_000, acks=False, relays=0)
 
 
-def reminder_of(what: UserEvent | Query) -> IHave:
+def ihave_of(what: UserEvent | Query) -> IHave:
     """Make the `IHave` for an event or a query."""
     return IHave(*what.key)
 
 
-def reminded(effects: list[Effect]) -> list[Send]:
+def with_ihave(effects: list[Effect]) -> list[Send]:
     """Return the datagrams that carry an `IHave`."""
     return [
-        send
-        for send in only(Send, effects)
-        if reminder_of(EVENT) in [w for _, w in gossip_in([send])]
+        send for send in only(Send, effects) if ihave_of(EVENT) in [w for _, w in gossip_in([send])]
     ]
 
 
@@ -37,7 +35,7 @@ def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_wh
     limit = transmit_limit(QUIET.transmit_multiplier, MEMBERS_MIN)
     effects = [*bench.hear(EVENT), *bench.run(60.0, dead=())]
     telling = [send for send in only(Send, effects) if EVENT in [w for _, w in gossip_in([send])]]
-    mentions = reminded(effects)
+    mentions = with_ihave(effects)
 
     assert len(telling) == len(mentions) == limit
     assert effects.index(telling[-1]) < effects.index(mentions[0])
@@ -49,7 +47,7 @@ def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_wh
 def test_missed_events_are_requested_one_call_at_a_time() -> None:
     """One request covers all missed events; after a failure the next `IHave` retries."""
     bench = Bench("a", config=QUIET)
-    words = reminder_of(EVENT), reminder_of(QUERY)
+    words = ihave_of(EVENT), ihave_of(QUERY)
     ping = Ping(1, "a", "me")
     (first,) = only(SendRequest, bench.hear(*words, message=ping))
     meanwhile = only(SendRequest, bench.hear(*words, message=ping))
@@ -64,9 +62,9 @@ def test_missed_events_are_requested_one_call_at_a_time() -> None:
 def test_known_events_are_not_requested() -> None:
     """Announcements on messages without a named sender are ignored too."""
     bench = Bench("a", config=QUIET)
-    stranger = bench.hear(reminder_of(EVENT), message=Gossip())
+    stranger = bench.hear(ihave_of(EVENT), message=Gossip())
     bench.hear(EVENT, QUERY)
-    known = bench.hear(reminder_of(EVENT), reminder_of(QUERY), message=Ping(1, "a", "me"))
+    known = bench.hear(ihave_of(EVENT), ihave_of(QUERY), message=Ping(1, "a", "me"))
 
     assert only(SendRequest, [*stranger, *known]) == []
 
@@ -75,7 +73,7 @@ def test_the_answer_brings_events_and_queries() -> None:
     """They are delivered as if gossip had brought them."""
     bench, other = Bench("a", config=QUIET), Bench("b", config=QUIET, seed=2)
     other.hear(EVENT, QUERY)
-    words = reminder_of(EVENT), reminder_of(QUERY)
+    words = ihave_of(EVENT), ihave_of(QUERY)
     (ask,) = only(SendRequest, bench.hear(*words, message=Ping(1, "a", "me")))
     (answer,) = only(SendReply, other.step(RequestReceived(1, ask.request)))
     effects = bench.step(ReplyReceived(ask.ticket, answer.reply))

@@ -14,7 +14,7 @@ from rumor.testing.bench import Bench, address_of, alive, gossip_in, notificatio
 CALM = Config(exchange_interval=5.0, reconnect_interval=5.0)
 
 
-def farewells(effects: list[Effect]) -> list[Send]:
+def leave_pings(effects: list[Effect]) -> list[Send]:
     """Keep the pings that carry our leave message."""
     return [s for s in only(Send, effects) if isinstance(s.message, Ping)]
 
@@ -31,7 +31,7 @@ def test_a_leave_completes_after_enough_acks() -> None:
     """Three pings carry the leave message, and three acks complete it."""
     bench = Bench(*"abcdef", config=CALM)
     effects = bench.step(LeaveRequested(1))
-    sends = farewells(effects)
+    sends = leave_pings(effects)
     settled: list[Completed] = []
     for send in sends:
         assert (send.to, Leave("me", 0)) in gossip_in(effects)
@@ -49,7 +49,7 @@ def test_a_leave_completes_after_enough_acks() -> None:
 def test_lost_leave_messages_are_repeated_until_the_timeout() -> None:
     """They go to unconfirmed members every half second, for five seconds at most."""
     bench = Bench(*"abcdef", config=CALM)
-    sends = farewells([*bench.step(LeaveRequested(1)), *bench.run(4.99)])
+    sends = leave_pings([*bench.step(LeaveRequested(1)), *bench.run(4.99)])
     settled = only(Completed, bench.run(5.01))
 
     assert len(sends) == 30
@@ -59,7 +59,7 @@ def test_lost_leave_messages_are_repeated_until_the_timeout() -> None:
 def test_two_members_need_one_confirmation() -> None:
     """A leave needs no more acks than there are other members."""
     bench = Bench("a", config=CALM)
-    (send,) = farewells(bench.step(LeaveRequested(1)))
+    (send,) = leave_pings(bench.step(LeaveRequested(1)))
     assert isinstance(send.message, Ping)
 
     assert only(Completed, bench.hear(message=Ack(send.message.sequence, "b"))) == []
@@ -69,7 +69,7 @@ def test_two_members_need_one_confirmation() -> None:
 def test_every_call_to_leave_is_settled() -> None:
     """A second call comes while the first waits, and a third one afterwards."""
     bench = Bench("a", config=CALM)
-    (send,) = farewells(bench.step(LeaveRequested(1)))
+    (send,) = leave_pings(bench.step(LeaveRequested(1)))
     assert isinstance(send.message, Ping)
     bench.step(LeaveRequested(2))
     both = only(Completed, bench.hear(message=Ack(send.message.sequence, "a")))

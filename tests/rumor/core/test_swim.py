@@ -199,8 +199,8 @@ def play(history: list[tuple[float, list[Event]]], *, leaves: bool) -> list[list
     swim = Swim(Peer("me", address_of("me")), Config(), now=now, random=Random(7), encode=encode)
     effects = []
     incarnation = 0
-    farewell: list[Event] = [LeaveRequested(1)] if leaves else []
-    for wait, batch in [*history, (0.1, farewell), *history]:
+    leave_message: list[Event] = [LeaveRequested(1)] if leaves else []
+    for wait, batch in [*history, (0.1, leave_message), *history]:
         now += wait
         effects.append(swim.step(batch, now=now))
         gossip_in(effects[-1])  # the others can read all of it

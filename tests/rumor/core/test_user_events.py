@@ -113,17 +113,17 @@ def test_member_updates_do_not_starve_events() -> None:
     bench = Bench("a", "b", "c", config=QUIET)
     bench.step(BroadcastRequested(1, "deploy", b"x" * 500))
     limit = transmit_limit(QUIET.transmit_multiplier, 4)
-    datagrams = told_times = 0
+    datagrams = times_sent = 0
     number = 0
     while datagrams < 4 * limit + 12:
         number += 1
         news = [alive(name, number, b"m" * 500) for name in "abc"]
         for send in only(Send, bench.hear(*news)):
             datagrams += 1
-            told_times += any(b"deploy" in word for word in send.gossip)
+            times_sent += any(b"deploy" in word for word in send.gossip)
 
     assert bench.swim.statistics().events_waiting == 0
-    assert told_times >= limit - 3  # three left with the first step
+    assert times_sent >= limit - 3  # three left with the first step
 
 
 def test_events_do_not_starve_member_updates() -> None:
@@ -150,19 +150,19 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
     bench.hear(Suspect("a", 0, "b"))
     bench.run(bench.now + 30.0)
     limit = transmit_limit(QUIET.transmit_multiplier, 5 if isinstance(word, Alive) else 4)
-    told_times = datagrams = number = 0
+    times_sent = datagrams = number = 0
     effects = bench.hear(word)
-    while told_times < limit - 3:  # as above
+    while times_sent < limit - 3:  # as above
         for send in only(Send, effects):
             datagrams += 1
-            told_times += encode(word) in send.gossip
+            times_sent += encode(word) in send.gossip
         flood = [foreign(sequence=number + i, payload=b"x" * 512) for i in range(20)]
         number += 20
         effects = bench.hear(*flood)
         assert bench.swim.statistics().events_waiting >= 20
         assert datagrams <= 2 * limit + 6
 
-    assert told_times >= limit - 3
+    assert times_sent >= limit - 3
 
 
 def test_an_exchange_gives_a_latecomer_all_events_in_their_order() -> None:

@@ -75,7 +75,7 @@ async def watching(agents: list[Agent], *, all_of_it: bool = False) -> AsyncIter
         nursery.cancel_scope.cancel()
 
 
-class Town:
+class Cluster:
     """Agents that can be started and killed one by one."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
@@ -110,26 +110,26 @@ class Town:
 
 
 @pytest.fixture
-async def town(nursery: trio.Nursery) -> Town:
+async def cluster(nursery: trio.Nursery) -> Cluster:
     """An empty set of agents."""
-    return Town(nursery)
+    return Cluster(nursery)
 
 
-async def settle(town: Town) -> tuple[Agent, list[Agent]]:
+async def settle(cluster: Cluster) -> tuple[Agent, list[Agent]]:
     """Start four members that know each other."""
-    first = await town.start("a")
-    return first, [first, *[await town.start(f"n{i}", first) for i in range(3)]]
+    first = await cluster.start("a")
+    return first, [first, *[await cluster.start(f"n{i}", first) for i in range(3)]]
 
 
 async def test_a_name_conflict_is_reported_by_both_without_flapping(
-    autojump_clock: Clock, town: Town
+    autojump_clock: Clock, cluster: Cluster
 ) -> None:
     """It is reported at most every 30 s and to new subscribers; the first owner stays."""
-    first, others = await settle(town)
-    owner = await town.start("x", first)
+    first, others = await settle(cluster)
+    owner = await cluster.start("x", first)
     await trio.sleep(10)
     async with watching([*others, owner]) as watches:
-        rival = await town.start("x", first)
+        rival = await cluster.start("x", first)
         async with watching([rival], all_of_it=True) as (late,):
             await trio.sleep(120)
 
@@ -145,16 +145,16 @@ async def test_a_name_conflict_is_reported_by_both_without_flapping(
 
 
 async def test_partitions_with_one_name_in_common_heal_and_report_it(
-    autojump_clock: Clock, town: Town
+    autojump_clock: Clock, cluster: Cluster
 ) -> None:
     """All else is one cluster again; each side keeps its own owner, for good, and no one flaps."""
-    network = town.network
-    left = [await town.start("a")]
-    left += [await town.start(name, left[0]) for name in ("b", "x")]
+    network = cluster.network
+    left = [await cluster.start("a")]
+    left += [await cluster.start(name, left[0]) for name in ("b", "x")]
     host, port = left[-1].address
     network.cut([(host, port + i) for i in (1, 2, 3)])
-    right = [await town.start("c")]
-    right += [await town.start(name, right[0]) for name in ("d", "x")]
+    right = [await cluster.start("c")]
+    right += [await cluster.start(name, right[0]) for name in ("d", "x")]
     await trio.sleep(10)
     assert ({*left[0].members}, {*right[0].members}) == ({*"abx"}, {*"cdx"})
 
@@ -180,19 +180,19 @@ async def test_partitions_with_one_name_in_common_heal_and_report_it(
         assert {a.members["x"].address for a in agents} == {owner.address}
 
 
-@pytest.mark.parametrize("farewell", [False, True])
+@pytest.mark.parametrize("leaves", [False, True])
 async def test_when_one_of_two_owners_goes_the_other_is_known_to_all(
-    autojump_clock: Clock, town: Town, *, farewell: bool
+    autojump_clock: Clock, cluster: Cluster, *, leaves: bool
 ) -> None:
     """Whether it died or left, the survivor has the name everywhere and the reports end."""
-    first, others = await settle(town)
-    owner = await town.start("x", first)
+    first, others = await settle(cluster)
+    owner = await cluster.start("x", first)
     await trio.sleep(10)
-    rival = await town.start("x", first)
+    rival = await cluster.start("x", first)
     await trio.sleep(10)
-    if farewell:
+    if leaves:
         await owner.leave()
-    town.kill(owner)
+    cluster.kill(owner)
     await trio.sleep(60)
     agents = [*others, rival]
     assert {a.members["x"].address for a in agents} == {rival.address}
@@ -204,15 +204,15 @@ async def test_when_one_of_two_owners_goes_the_other_is_known_to_all(
 
 
 async def test_a_later_subscriber_sees_no_conflict_once_the_rival_is_gone(
-    autojump_clock: Clock, town: Town
+    autojump_clock: Clock, cluster: Cluster
 ) -> None:
     """It was never a member, so no change of a member ends it."""
-    first, others = await settle(town)
-    rival = await town.start("a", first)
+    first, others = await settle(cluster)
+    rival = await cluster.start("a", first)
     await trio.sleep(10)
     async with watching(others, all_of_it=True) as watches:
         assert any(watch.conflicts for watch in watches)
-    town.kill(rival)
+    cluster.kill(rival)
     await trio.sleep(120)
     async with watching(others, all_of_it=True) as watches:
         assert [watch.conflicts for watch in watches] == [[]] * len(watches)
@@ -220,16 +220,16 @@ async def test_a_later_subscriber_sees_no_conflict_once_the_rival_is_gone(
 
 @pytest.mark.parametrize("changes", [0, 5])
 async def test_a_restart_under_the_same_name_at_another_address_takes_it_over(
-    autojump_clock: Clock, town: Town, changes: int
+    autojump_clock: Clock, cluster: Cluster, changes: int
 ) -> None:
     """This happens once the old address is declared dead, whatever its incarnation was."""
-    first, others = await settle(town)
-    old = await town.start("x", first)
+    first, others = await settle(cluster)
+    old = await cluster.start("x", first)
     for number in range(changes):
         await old.set_meta({"k": str(number)})
     await trio.sleep(5)
-    town.kill(old)
-    new = await town.start("x", first)
+    cluster.kill(old)
+    new = await cluster.start("x", first)
     agents = [*others, new]
     with trio.fail_after(30):
         while {a.members["x"].address for a in agents} != {new.address}:  # noqa: ASYNC110

@@ -139,7 +139,7 @@ async def test_no_agent_is_suspected_while_the_key_is_changed(autojump_clock: Cl
             assert statistics.swim.probes_failed == 0
 
 
-class SnapshotWriter:
+class RecordingNetwork:
     """A memory network that keeps every datagram that was delivered."""
 
     def __init__(self) -> None:
@@ -172,7 +172,7 @@ class SnapshotWriter:
 
 async def test_replayed_datagrams_change_nothing(autojump_clock: Clock) -> None:
     """A member stays alive if its old leave message is replayed after its return."""
-    recorder = SnapshotWriter()
+    recorder = RecordingNetwork()
     rings = [Keyring(OLD) for _ in range(3)]
     async with cluster(rings, recorder.open_port) as agents:
         x = {"bind": ("127.0.0.1", 9_999), "seeds": [agents[0].address], "config": FAST}
@@ -261,7 +261,7 @@ async def test_a_member_whose_datagrams_come_from_another_port_is_one_like_any(
 
 async def test_datagrams_keep_to_their_size_with_everything_sealed(autojump_clock: Clock) -> None:
     """With the largest metadata and a full backlog, no datagram exceeds the limit."""
-    recorder = SnapshotWriter()
+    recorder = RecordingNetwork()
     config = Config(datagram_bytes_max=1_232)
     async with cluster([Keyring(OLD) for _ in range(8)], recorder.open_port, config) as agents:
         for i, agent in enumerate(agents):

@@ -223,7 +223,7 @@ def order(clock: int, payload: bytes) -> Query:
     return Query(clock, "z", 0, 1, KEYS_QUERY, payload, address, 1, acks=False, relays=0)
 
 
-def nobody_asks() -> Callable[..., trio.abc.AsyncResource]:
+def never_sends() -> Callable[..., trio.abc.AsyncResource]:
     """Stand in for the function that sends operations, which must not be called."""
     raise AssertionError
 
@@ -231,12 +231,12 @@ def nobody_asks() -> Callable[..., trio.abc.AsyncResource]:
 def test_an_older_operation_that_arrives_late_is_refused() -> None:
     """Otherwise a member that missed `use` could fall back to the old key, after the others."""
     ring = Keyring(OLD, NEW)
-    keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]
-    obeyed = parse_answer(keys.obey(order(5, b"u" + NEW)))
-    late = parse_answer(keys.obey(order(4, b"u" + OLD)))
+    keys = ClusterKeys(ring, lambda *_: never_sends(), list)  # type: ignore[arg-type]
+    executed = parse_answer(keys.execute(order(5, b"u" + NEW)))
+    late = parse_answer(keys.execute(order(4, b"u" + OLD)))
 
-    assert obeyed == Held((fingerprint(NEW), fingerprint(OLD)))
-    assert late == Held(obeyed.fingerprints, "a later order came first; nothing was changed")
+    assert executed == Held((fingerprint(NEW), fingerprint(OLD)))
+    assert late == Held(executed.fingerprints, "a later order came first; nothing was changed")
     assert ring.primary == NEW
 
 
@@ -247,8 +247,8 @@ def test_an_older_operation_that_arrives_late_is_refused() -> None:
 def test_an_invalid_operation_changes_nothing(payload: bytes) -> None:
     """The answer has the reason, truncated to fit."""
     ring = Keyring(OLD)
-    keys = ClusterKeys(ring, lambda *_: nobody_asks(), list)  # type: ignore[arg-type]
-    answer = keys.obey(order(1, payload))
+    keys = ClusterKeys(ring, lambda *_: never_sends(), list)  # type: ignore[arg-type]
+    answer = keys.execute(order(1, payload))
 
     assert parse_answer(answer).error
     assert len(answer) <= 1 + 8 + ERROR_BYTES_MAX

@@ -50,7 +50,7 @@ def living(agent: Agent) -> set[str]:
     return {m.name for m in agent.members.values() if m.health is Health.ALIVE}
 
 
-class Town:
+class Cluster:
     """Members that keep their addresses and their files over restarts."""
 
     def __init__(self, directory: Path, size: int) -> None:
@@ -78,10 +78,11 @@ class Town:
             yield agent
 
 
-async def boot(town: Town, stack: AsyncExitStack) -> dict[str, Agent]:
+async def boot(nodes: Cluster, stack: AsyncExitStack) -> dict[str, Agent]:
     """Let all of them join for the first time."""
     agents = {
-        name: await stack.enter_async_context(town.run(name, seeds=True)) for name in town.addresses
+        name: await stack.enter_async_context(nodes.run(name, seeds=True))
+        for name in nodes.addresses
     }
     await eventually(lambda: all(len(living(a)) == len(agents) for a in agents.values()))
     await trio.sleep(1)  # files are written twice a second
@@ -92,13 +93,13 @@ async def test_a_whole_cluster_comes_back_one_by_one_without_seeds(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """After a full outage the first member finds no peer, and the later ones find it."""
-    town = Town(tmp_path, 6)
+    nodes = Cluster(tmp_path, 6)
     async with AsyncExitStack() as stack:
-        await boot(town, stack)
+        await boot(nodes, stack)
     async with AsyncExitStack() as stack:
         again = []
-        for name in reversed(town.addresses):
-            again.append(await stack.enter_async_context(town.run(name)))
+        for name in reversed(nodes.addresses):
+            again.append(await stack.enter_async_context(nodes.run(name)))
             await trio.sleep(3)
         await eventually(lambda: all(len(living(a)) == 6 for a in again))
 
@@ -109,18 +110,18 @@ async def test_a_restarted_member_is_accepted_at_once(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """Its incarnation exceeds that of its previous run and of its tombstone."""
-    town = Town(tmp_path, 4)
+    nodes = Cluster(tmp_path, 4)
     async with AsyncExitStack() as stack, AsyncExitStack() as short:
         agents = {
-            name: await stack.enter_async_context(town.run(name, seeds=True))
+            name: await stack.enter_async_context(nodes.run(name, seeds=True))
             for name in ("n0", "n1", "n2")
         }
-        last = await short.enter_async_context(town.run("n3", seeds=True))
+        last = await short.enter_async_context(nodes.run("n3", seeds=True))
         await eventually(lambda: all(len(living(a)) == 4 for a in (last, *agents.values())))
         await trio.sleep(1)
         await short.aclose()
         await eventually(lambda: agents["n0"].members["n3"].health is Health.DEAD)
-        async with town.run("n3") as back:
+        async with nodes.run("n3") as back:
             assert living(back) >= {"n3"}
             await eventually(lambda: all("n3" in living(a) for a in agents.values()), within=1)
 
@@ -131,19 +132,19 @@ async def test_a_member_that_has_left_comes_back_only_if_asked_to(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """A clean leave is remembered; with `rejoin_after_leave` the members are, too."""
-    town = Town(tmp_path, 3)
+    nodes = Cluster(tmp_path, 3)
     async with AsyncExitStack() as stack:
-        agents = await boot(town, stack)
+        agents = await boot(nodes, stack)
         await agents["n2"].leave()
         assert read((tmp_path / "n2").read_bytes()).has_left
         await stack.enter_async_context(trio.open_nursery())
     async with AsyncExitStack() as stack:
-        others = [await stack.enter_async_context(town.run(name)) for name in ("n0", "n1")]
+        others = [await stack.enter_async_context(nodes.run(name)) for name in ("n0", "n1")]
         await eventually(lambda: living(others[0]) == {"n0", "n1"})
-        async with town.run("n2", again=True) as back:
+        async with nodes.run("n2", again=True) as back:
             await eventually(lambda: living(back) == living(others[1]) == {"n0", "n1", "n2"})
             await back.leave()
-        async with town.run("n2") as alone:
+        async with nodes.run("n2") as alone:
             await trio.sleep(20)
             assert living(alone) == {"n2"}
 
@@ -162,18 +163,18 @@ async def test_events_from_before_a_restart_are_not_delivered_again(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """Events that were sent meanwhile are delivered, and exchanges find no difference."""
-    town = Town(tmp_path, 3)
+    nodes = Cluster(tmp_path, 3)
     async with AsyncExitStack() as stack, AsyncExitStack() as short:
         n0, n1 = [
-            await stack.enter_async_context(town.run(name, seeds=True)) for name in ("n0", "n1")
+            await stack.enter_async_context(nodes.run(name, seeds=True)) for name in ("n0", "n1")
         ]
-        n2 = await short.enter_async_context(town.run("n2", seeds=True))
+        n2 = await short.enter_async_context(nodes.run("n2", seeds=True))
         await n0.broadcast("e", b"heard")
         async with n2.subscribe() as events:
             assert await events_of(events, 5) == [b"heard"]
         await short.aclose()
         await n1.broadcast("e", b"missed")
-        async with town.run("n2") as back, back.subscribe() as events:
+        async with nodes.run("n2") as back, back.subscribe() as events:
             heard = await events_of(events, 15)
             await back.broadcast("e", b"new")
             async with n0.subscribe() as others:
@@ -191,9 +192,9 @@ async def test_a_member_with_a_higher_clock_receives_new_events(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """The others adopt its Lamport clock, or their events would look old to it."""
-    town = Town(tmp_path, 2)
+    nodes = Cluster(tmp_path, 2)
     SnapshotFile(tmp_path / "n1", cluster="default", name="n1").append([(3, 0, 500)])
-    async with town.run("n0") as n0, town.run("n1", seeds=True) as n1, n1.subscribe() as events:
+    async with nodes.run("n0") as n0, nodes.run("n1", seeds=True) as n1, n1.subscribe() as events:
         await n0.broadcast("e", b"new")
 
         assert await events_of(events, 15) == [b"new"]
@@ -203,9 +204,9 @@ async def test_left_and_reaped_members_are_not_contacted(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """Failed members are contacted because they may be back, until they are reaped."""
-    town = Town(tmp_path, 5)
+    nodes = Cluster(tmp_path, 5)
     async with AsyncExitStack() as stack:
-        agents = await boot(town, stack)
+        agents = await boot(nodes, stack)
         await agents["n4"].leave()
         await trio.sleep(5)
         assert names_in(tmp_path / "n0") == {"n1", "n2", "n3"}
@@ -216,7 +217,7 @@ async def test_left_and_reaped_members_are_not_contacted(
     async with open_agent(
         "n0",
         cluster="default",
-        open_port=town.network.open_port,
+        open_port=nodes.network.open_port,
         snapshot=tmp_path / "n0",
         config=config,
     ):
@@ -230,20 +231,20 @@ async def test_seeds_outlast_any_number_of_members_that_are_gone(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """A member at a seed is found although a hundred remembered members are gone."""
-    town = Town(tmp_path, 2)
+    nodes = Cluster(tmp_path, 2)
     file = SnapshotFile(tmp_path / "n1", cluster="default", name="n1")
     file.append([(1, f"gone{number}", "10.9.9.9", number + 1) for number in range(100)])
-    async with town.run("n1", seeds=True) as n1:
+    async with nodes.run("n1", seeds=True) as n1:
         await trio.sleep(1)
-        async with town.run("n0"):
+        async with nodes.run("n0"):
             await eventually(lambda: living(n1) == {"n0", "n1"}, within=300)
 
 
 async def test_a_cancelled_agent_saves_its_members(autojump_clock: Clock, tmp_path: Path) -> None:
     """Most programs end by cancellation, so it must save like a normal exit."""
-    town = Town(tmp_path, 2)
+    nodes = Cluster(tmp_path, 2)
     with trio.CancelScope() as program:
-        async with town.run("n0"), town.run("n1", seeds=True):
+        async with nodes.run("n0"), nodes.run("n1", seeds=True):
             program.cancel()
             await trio.sleep_forever()
 
@@ -254,8 +255,8 @@ async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
     autojump_clock: Clock, tmp_path: Path
 ) -> None:
     """The cancellation may come from a timeout around `leave`, or from the agent's end."""
-    town = Town(tmp_path, 2)
-    async with town.run("n0"), town.run("n1", seeds=True) as n1:
+    nodes = Cluster(tmp_path, 2)
+    async with nodes.run("n0"), nodes.run("n1", seeds=True) as n1:
         recorder = n1._snapshot
         assert recorder is not None
         async with trio.open_nursery() as nursery:
@@ -271,13 +272,13 @@ async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """When it works again everything is written."""
-    town = Town(tmp_path, 2)
+    nodes = Cluster(tmp_path, 2)
     path = tmp_path / "n0"
 
     def fail(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    async with town.run("n0") as n0, town.run("n1", seeds=True):
+    async with nodes.run("n0") as n0, nodes.run("n1", seeds=True):
         with caplog.at_level(logging.WARNING), monkeypatch.context() as patch:
             patch.setattr("rumor.snapshot._write_all", fail)
             for number in range(4):

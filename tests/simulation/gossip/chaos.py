@@ -7,7 +7,7 @@ and these liveness properties are checked:
                   them, with its own incarnation, address and metadata, and no other is.
 ``Rest``          then no member is suspected, and there is nothing left to pass on.
 ``Delivery``      every member delivers a user event that is sent now.
-``Farewell``      a member that leaves now is reported by all as having left, by none as
+``Leave``         a member that leaves now is reported by all as having left, by none as
                   failed.
 ``Completeness``  a member that crashes now is reported as failed by all.
 ``Forgetting``    after the tombstone time dead and left members are gone from all lists for good.
@@ -91,7 +91,7 @@ class Chaos:
         """Run both phases and return the report."""
         world, report = self.world, self.report
         try:
-            self._troubles()
+            self._inject_faults()
             self._calm()
         except Violation as violation:
             self._found(violation.promise, violation.detail)
@@ -114,7 +114,7 @@ class Chaos:
 
     # --- faults ---
 
-    def _troubles(self) -> None:
+    def _inject_faults(self) -> None:
         world, random = self.world, self.random
         for name in self.names:
             self._start(name)
@@ -231,7 +231,7 @@ class Chaos:
         self._await("Convergence", self._difference, within=SETTLING_MAX)
         self._rest()
         self._delivery()
-        self._farewell()
+        self._leaving()
         self._completeness()
         self._forgetting()
 
@@ -291,17 +291,17 @@ class Chaos:
             "Delivery", lambda: world.deliveries.lacking(names, keys[0]) or "", within=within
         )
 
-    def _farewell(self) -> None:
+    def _leaving(self) -> None:
         """Check that all members report a leaving member as left, and none as failed."""
         name = self.names[0]
         failed = self.notified["Failed", name]
         self.world.leave(name)
-        self._await("Farewell", lambda: self._not_held(name, Health.LEFT), within=30)
+        self._await("Leave", lambda: self._not_held(name, Health.LEFT), within=30)
         self.world.run(REST * self.period)
         if self.notified["Failed", name] != failed:
-            raise Violation("Farewell", f"{name} left and was reported as failed")
+            raise Violation("Leave", f"{name} left and was reported as failed")
         if lacking := self._not_held(name, Health.LEFT):
-            raise Violation("Farewell", lacking)
+            raise Violation("Leave", lacking)
 
     def _completeness(self) -> None:
         """Check that all members detect a crash in time."""

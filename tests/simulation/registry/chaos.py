@@ -269,7 +269,7 @@ class Trial:
         """Let a client leave, and come back."""
         site = self.sites[self.world.random.choice(self.lan.clients)]
         if site.process is not None and site.agent is not None:
-            self.world.counts["farewells"] += 1
+            self.world.counts["leaves"] += 1
             agent = site.agent
             site.process.post(lambda: agent.nursery.start_soon(agent.leave))
             self.world.after(self.world.random.uniform(5.0, 20.0), self.world.start, site)

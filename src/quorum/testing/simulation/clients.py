@@ -81,7 +81,7 @@ class Call:
     """The start time of that attempt."""
     unsure: bool = False
     """True if an earlier attempt may have been applied."""
-    heard: Callable[[], None] | None = None
+    on_done: Callable[[], None] | None = None
     """A callback for the end of the call, used by external clients."""
     refusal: Refuse | None = None
     """The refusal, if the call was refused."""
@@ -161,7 +161,7 @@ class Clients:
         return event, calls
 
     def write(self, node: NodeId, now: float, command: bytes) -> tuple[Event, Call]:
-        """Start a write of an external client, which may set `Call.heard`."""
+        """Start a write of an external client, which may set `Call.on_done`."""
         self._tag += 1
         call = Call(node, self._tag, "", self._tag, now, self.acknowledged)
         self.calls.append(call)
@@ -342,5 +342,5 @@ class Clients:
         kind = "session" if call.opening else "read" if call.unique is None else "write"
         self.counts[kind] += 1
         self.counts[outcome.value] += 1
-        if call.heard is not None:
-            call.heard()
+        if call.on_done is not None:
+            call.on_done()

@@ -167,7 +167,7 @@ def _heard(name: str, event: Event) -> Caption:
 SESSION = {
     Request.OPEN: "session",
     Request.KEEP_ALIVE: "I am here",
-    Request.CLOSE: "farewell",
+    Request.CLOSE: "close session",
 }
 """Labels for session requests other than commands."""
 

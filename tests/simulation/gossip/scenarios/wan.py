@@ -32,11 +32,11 @@ def wan(*, nodes: int = 9, seeds: int = 3, first: int = 0) -> Result:
     """Simulate some hours with each fault, and count the failure reports."""
     about = f"{nodes} servers in 3 data centres, {HOURS:g} h, {seeds} seeds, WAN settings"
     result = Result("wan", f"{about}, {2 * LATENCY:g} s and {LOSS:.0%} loss on all links")
-    for trouble, cuts in CUTS.items():
+    for fault, cuts in CUTS.items():
         runs = [measure(nodes, cuts, seed) for seed in range(first, first + seeds)]
         suspected, failed = (sum(counts) for counts in zip(*runs, strict=True))
-        result.rows.append({"links": trouble, "suspected": suspected, "called failed": failed})
-        result.gates.append(Gate(f"{trouble}: called failed", failed, 0, 0))
+        result.rows.append({"links": fault, "suspected": suspected, "called failed": failed})
+        result.gates.append(Gate(f"{fault}: called failed", failed, 0, 0))
     return result
 
 

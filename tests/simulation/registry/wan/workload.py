@@ -22,9 +22,9 @@ from tests.simulation.registry.workload import SERVICES
 
 __all__ = ["WanWorkload"]
 
-SOON_SECONDS = 1.0
+LOCAL_SECONDS = 1.0
 """The timeout of a local request: a hundred times its usual duration."""
-AFAR_SECONDS = 3.0
+REMOTE_SECONDS = 3.0
 """The same for another data centre, with a round trip of up to half a second."""
 
 
@@ -40,30 +40,30 @@ class WanWorkload:
     def install(self) -> None:
         """Start users at all agents."""
         for site in self.borders.world.sites.values():
-            site.scripts += [self.ask_at_home, self.tell, self.listen]
+            site.scripts += [self.ask_locally, self.tell, self.listen]
             if site.joined:
                 site.scripts.append(self.follow_pool)
             else:
-                site.scripts += [self.ask_afar, self.write_afar, self.find_anywhere]
+                site.scripts += [self.ask_remotely, self.write_remotely, self.find_anywhere]
 
     # Availability.
 
-    async def ask_at_home(self, agent: Agent) -> None:
+    async def ask_locally(self, agent: Agent) -> None:
         """Expect a prompt local answer whenever this data centre has no faults."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
             if self.borders.is_well(agent.site) and not self.stopped:
                 ask = agent.random.choice((self._write, self._read, self._lock))
-                await self._expect("Autonomy", agent.site, SOON_SECONDS, ask, agent)
+                await self._expect("Autonomy", agent.site, LOCAL_SECONDS, ask, agent)
 
-    async def ask_afar(self, agent: Agent) -> None:
+    async def ask_remotely(self, agent: Agent) -> None:
         """Expect answers from all other data centres whenever the links work too."""
         while True:
             await trio.sleep(agent.random.uniform(0.5, 4.0))
             there = self.elsewhere(agent)
             if self.borders.all_well(agent.site) and not self.stopped:
                 ask = agent.random.choice((self._write, self._read))
-                await self._expect("Reach", agent.site, AFAR_SECONDS, ask, agent.at(there))
+                await self._expect("Reach", agent.site, REMOTE_SECONDS, ask, agent.at(there))
 
     async def _expect(
         self,
@@ -98,7 +98,7 @@ class WanWorkload:
 
     # Writes that carry a mark.
 
-    async def write_afar(self, agent: Agent) -> None:
+    async def write_remotely(self, agent: Agent) -> None:
         """Write once to another data centre, regardless of faults."""
         while True:
             await trio.sleep(agent.random.uniform(0.2, 2.0))
