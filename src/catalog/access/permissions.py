@@ -38,7 +38,7 @@ class Grant:
 
 @frozen
 class Decision:
-    """Whether a request is allowed, and why."""
+    """The decision about a request, with its reason."""
 
     allowed: bool
     grant: Grant | None

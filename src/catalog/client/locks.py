@@ -56,9 +56,9 @@ RENEW_SHARE: Final = 1 / 3
 RETRY_SHARE: Final = 1 / 20
 """Part of its TTL after which a failed renewal is repeated."""
 RELEASE_SECONDS: Final = 2.0
-"""How long a block may take to release a key, and again to end its session."""
+"""The time that a block may take to release a key, and again to end its session."""
 SETTLE_SECONDS: Final = 5.0
-"""How long to wait for a session's node or checks, whose agent may just be starting."""
+"""The time to wait for a session's node or checks, whose agent may just be starting."""
 WAIT_SECONDS: Final = 60.0
 """Duration of one blocking query."""
 PAUSE_SECONDS: Final = (0.05, 2.0)

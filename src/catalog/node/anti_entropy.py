@@ -58,9 +58,9 @@ from catalog.values.model import RAFT, Node, NodeView, Service, Status, TtlCheck
 log = logging.getLogger("catalog")
 
 RESUME_SECONDS: Final = 60.0
-"""How long after its start an agent uses the results of checks from before."""
+"""The time after its start in which an agent uses check results from before the restart."""
 RETURN_SECONDS: Final = 10.0
-"""How long after its start an agent waits for programs to register their services again."""
+"""The time after its start in which an agent waits for programs to register again."""
 
 
 class AntiEntropy:

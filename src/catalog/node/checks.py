@@ -30,7 +30,7 @@ from catalog.values.checks import (
 from catalog.values.model import NodeView
 
 ALIAS_SECONDS: Final = 60.0
-"""How long an alias check waits for a change before it asks again."""
+"""The time that an alias check waits for a change before it asks again."""
 RETRY_SECONDS: Final = 5.0
 """The longest pause of an alias check after an error."""
 

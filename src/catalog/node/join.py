@@ -21,7 +21,7 @@ log = logging.getLogger("catalog")
 RETRY_SECONDS: Final = 0.25
 """Pause between two attempts."""
 ANSWER_SECONDS: Final = 1.0
-"""How long an agent may take to say to which data centre it belongs."""
+"""The timeout for asking an agent to which data centre it belongs."""
 ASKED_MAX: Final = 2
 """Addresses of one seed that are asked this."""
 

@@ -43,7 +43,7 @@ class KnownAgents:
 
     @property
     def servers(self) -> Mapping[str, Address]:
-        """The living servers of this agent's Raft cluster, with their addresses."""
+        """The live servers of this agent's Raft cluster, with their addresses."""
         return MappingProxyType(self._servers)
 
     @property

@@ -41,7 +41,7 @@ DIGEST_BYTES: Final = 16
 SAVE_SECONDS: Final = 5.0
 """Time between two writes of check results; after a crash they may be this much older."""
 RESULT_SECONDS: Final = 60.0
-"""How long an agent may be stopped if the results of its probes are still to count."""
+"""The longest downtime of an agent after which its probe results still count."""
 
 
 @frozen

@@ -41,12 +41,12 @@ if TYPE_CHECKING:
 Result: TypeAlias = tuple[Status, str]
 
 CAUSES_MAX = 8
-"""How many chained exceptions are searched for the system's reason."""
+"""The number of chained exceptions that are searched for the system's reason."""
 TOO_MANY_REQUESTS: Final = 429
 """The one status that is a warning, as in Consul: the service runs, but is overloaded."""
 REDIRECTS_MAX: Final = 10
 SILENCE_SECONDS: Final = 1.0
-"""How long to wait for an answer to a datagram. A missing answer is not an error."""
+"""The time to wait for an answer to a datagram. A missing answer is not an error."""
 SERVING: Final = 1
 """The status `SERVING` of gRPC's health protocol."""
 

@@ -26,7 +26,7 @@ LOOK_SECONDS: Final = 5.0
 REFRESH_SECONDS: Final = 60.0
 """Interval at which the figures of lasting problems are reported again."""
 CRASH_SECONDS_MAX: Final = 2.0
-"""How long a server that has to stop tries to report the reason."""
+"""The time for which a server that has to stop tries to report the reason."""
 DISK_LOW_SHARE: Final = 0.05
 DISK_LOW_BYTES: Final = 10**9
 """A disk is almost full if its free space is below both limits."""

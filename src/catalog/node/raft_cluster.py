@@ -33,7 +33,7 @@ class RaftCluster:
         self.digest = ""
         """See `Founding.digest`; empty until the agent has found a cluster."""
         self.conflicting: tuple[str, ...] = ()
-        """The names of the living servers of other clusters."""
+        """The names of the live servers of other clusters."""
         self._config = config
         self._path = None if config.server or config.data_dir is None else config.data_dir / FILE
         if self._path is not None:

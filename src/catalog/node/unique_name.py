@@ -20,7 +20,7 @@ from catalog.requests import Info
 from catalog.rpc.connections import Connections
 
 ANSWER_SECONDS: Final = 3.0
-"""How long the other agent may take to answer."""
+"""The timeout for the other agent's answer."""
 
 
 @frozen

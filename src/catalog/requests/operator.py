@@ -143,7 +143,7 @@ class HealthReport:
     the cluster."""
     servers: tuple[ServerHealth, ...]
     conflicting: tuple[str, ...] = ()
-    """The living servers in this gossip pool that belong to another Raft cluster."""
+    """The live servers in this gossip pool that belong to another Raft cluster."""
 
 
 @request(Answerer.LEADER, needs=need("operator", READ))

@@ -56,7 +56,7 @@ other agents are preferred (`Connections.in_doubt`), after four the connection e
 LATE_SECONDS = 0.5
 """After this time an attempt to connect counts as failed for other callers."""
 DOUBT_SECONDS = 30.0
-"""How long other agents are preferred to one that could not be reached."""
+"""The time for which other agents are preferred to one that could not be reached."""
 Claims = Callable[[Address, Hello], Sequence[str]]
 """Returns the names that the certificate of an agent at an address must bear; raises
 `ProtocolError` if another agent than the expected one answers there."""

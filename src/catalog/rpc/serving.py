@@ -329,7 +329,7 @@ class Calls:
             if isinstance(answer, Packed):
                 return Result(call.id, answer.data)
             return Result(call.id, dumps(answer, request.RESULT))
-        except Exception as error:  # noqa: BLE001 - whatever it is, the caller is told
+        except Exception as error:  # noqa: BLE001 - the caller gets any error
             try:
                 return Failure(call.id, *fault_of(error))
             except LookupError:

@@ -152,7 +152,7 @@ class Autopilot:
                 log.info("%s could not transfer leadership: %s", self._server.id, error)
 
     def successor(self) -> str | None:
-        """Return the living voter with the longest log, which should lead next."""
+        """Return the live voter with the longest log, which should lead next."""
         statistics = self._server.statistics()
         voters = statistics.members.voters
         heirs = [

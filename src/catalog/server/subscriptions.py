@@ -22,7 +22,7 @@ from catalog.server.replica import Replica, topic_of
 from catalog.values.limits import INTERVAL_SECONDS_MIN
 
 KEPT_SECONDS: Final = 60.0
-"""How long a client's requests are kept after its last `FollowMany`."""
+"""The time for which a client's requests are kept after its last `FollowMany`."""
 CLIENTS_MAX: Final = 10_000
 ITEMS_MAX: Final = 5000
 """Instances and keys in one result. The remaining news come with the next."""

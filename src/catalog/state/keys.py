@@ -32,7 +32,7 @@ from catalog.values.results import Reason
 TOMBSTONES_MAX = 4096
 """The number of tombstones. More of them mean fewer answers without news, and slower lists."""
 TOMBSTONE_MS = 15 * 60 * 1000
-"""How long tombstones are kept, by the clock of the log; as in Consul."""
+"""The time for which tombstones are kept, by the clock of the log; as in Consul."""
 RECENT_MAX = 8192
 """Changed keys that are remembered, so that readers of a prefix need not look at all its keys."""
 MANY = 64

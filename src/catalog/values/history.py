@@ -56,7 +56,7 @@ class HistoryEvent:
     time_ms: int
     kind: HistoryKind
     text: str
-    """What happened, for example "payments-3 deregistered"."""
+    """A description of the event, for example "payments-3 deregistered"."""
     cause: str = ""
     origin: str = ""
     """The node on which the change arose, or the leader that decided it."""
