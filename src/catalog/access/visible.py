@@ -62,10 +62,8 @@ class Filter:
 
     def _reply(self, reply: Reply[Any]) -> Reply[Any]:
         value = self.apply(reply.value)
-        if isinstance(self.request, Keys) and self.request.separator:
-            start, separator = len(self.request.prefix), self.request.separator
-            cut = (key[:start] + "".join(key[start:].partition(separator)[:2]) for key in value)
-            value = tuple(dict.fromkeys(cut))
+        if isinstance(self.request, Keys):
+            value = self.request.rolled_up(value)
         if value is reply.value:
             return reply
         # Anonymous callers must not learn that there is more.

@@ -221,6 +221,13 @@ class Keys(Read[tuple[str, ...]]):
     separator: str = field(default="", kw_only=True, validator=check_text)
     """Return each key only up to the first separator after the prefix, without duplicates."""
 
+    def rolled_up(self, keys: tuple[str, ...]) -> tuple[str, ...]:
+        """Apply `separator` to keys under the prefix."""
+        if not self.separator:
+            return keys
+        parts = (key.removeprefix(self.prefix).partition(self.separator) for key in keys)
+        return tuple(dict.fromkeys(self.prefix + name + separator for name, separator, _ in parts))
+
 
 @request(needs=FILTERED)
 @frozen

@@ -23,6 +23,7 @@ from catalog.requests import (
 from catalog.server.history import MayRead, Reader, is_visible
 from catalog.server.replica import Replica
 from catalog.state.causes import NO_ANSWER, explain, has_failed, why_failing
+from catalog.state.services import tags_of
 from catalog.values.checks import SEVERITY
 from catalog.values.history import HistoryEvent, HistoryKind, Problem
 from catalog.values.model import Instance, NodeView, Status, worst
@@ -213,7 +214,7 @@ def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
         counts[Status.PASSING],
         counts[Status.WARNING],
         counts[Status.CRITICAL],
-        tuple(sorted({tag for one in instances for tag in one.service.tags})[:TAGS_SHOWN]),
+        tags_of(instances)[:TAGS_SHOWN],
         cause and f"{example.service.id} on {example.node.name}: {cause}",
     )
 

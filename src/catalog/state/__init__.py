@@ -10,12 +10,11 @@
     locks           the rules for keys that sessions hold
     queries         prepared queries
     coordinates     network coordinates
-    autopilot       the autopilot's configuration
     history         the latest changes of services, for subscribers
     timeline        the history for people; `causes` describes its events
     transactions    several steps that are carried out together, or not at all
     reads           the results of all read requests
-    snapshot        the format of snapshots
+    snapshot        the format of snapshots; `sharing` saves memory while they are read
     restore         replacing the whole state by a snapshot, through the log
     watch           notifications for readers that wait
 

@@ -6,11 +6,12 @@ Links to policies and roles that were deleted since are left out when a token is
 
 from __future__ import annotations
 
-from typing import TypeVar, assert_never
+from typing import Any, TypeVar, assert_never
 
 from attrs import Factory, define
 
 from catalog.state.refusals import conflict
+from catalog.state.rows import written
 from catalog.state.snapshot import AccessImage
 from catalog.values.access import (
     ANONYMOUS,
@@ -33,7 +34,6 @@ from catalog.values.access import (
 from catalog.values.results import Reason, Refusal
 from catalog.values.unchecked import replaced
 
-V = TypeVar("V", Policy, Role, Token)
 W = TypeVar("W", Policy, Role)
 
 
@@ -125,30 +125,29 @@ class AccessTable:
 
     def _set_policy(self, new: Policy, cas: int | None, index: int) -> Reason | None:
         old = self._policies.get(new.id)
-        refused = _check_place(self._policies, new, old, cas)
+        refused = _check_row(self._policies, new, old, cas)
         if refused is not None:
             return refused
         usual = BUILT_IN.get(new.id)
         if usual is not None and (new.rules, new.datacenters) != (usual.rules, ()):
             return _built_in(f"the rules of policy {usual.name!r}")
-        self._policies[new.id] = _written(new, old, index)
+        self._policies[new.id] = written(new, old, index)
         return None
 
     def _set_role(self, new: Role, cas: int | None, index: int) -> Reason | None:
         old = self._roles.get(new.id)
-        refused = _check_place(self._roles, new, old, cas)
+        refused = _check_row(self._roles, new, old, cas)
         policies = _linked(self._policies, new.policies)
         if refused is None and not isinstance(policies, tuple):
             refused = _unknown("policy", policies)
         if refused is None:
-            self._roles[new.id] = _written(replaced(new, policies=policies), old, index)
+            self._roles[new.id] = written(replaced(new, policies=policies), old, index)
         return refused
 
     def _set_token(self, new: Token, cas: int | None, index: int) -> Reason | None:
         old = self._tokens.get(new.accessor)
-        found = 0 if old is None else old.modify_index
-        if cas is not None and (cas != found or (cas == 0 and old is not None)):
-            return conflict(f"token {new.accessor!r}", cas, found)
+        if refused := conflict(cas, old, "token %r", new.accessor):
+            return refused
         if self._accessors.get(new.secret, new.accessor) != new.accessor:
             return Refusal.ID_TAKEN, "the secret is in use; nothing changed: choose another one"
         fixed = ("secret", "expires", "local")
@@ -163,7 +162,7 @@ class AccessTable:
         if not isinstance(roles, tuple):
             return _unknown("role", roles)
         token = replaced(new, policies=policies, roles=roles)
-        self._tokens[new.accessor] = _written(token, old, index)
+        self._tokens[new.accessor] = written(token, old, index)
         self._accessors[new.secret] = new.accessor
         return None
 
@@ -207,12 +206,11 @@ def _linked(rows: dict[str, W], links: tuple[str, ...]) -> tuple[str, ...] | str
     return tuple(found)
 
 
-def _check_place(rows: dict[str, W], new: W, old: W | None, cas: int | None) -> Reason | None:
+def _check_row(rows: dict[str, W], new: W, old: W | None, cas: int | None) -> Reason | None:
     """Refuse a row with another index than expected, or with the name of another one."""
     what = type(new).__name__.lower()
-    found = 0 if old is None else old.modify_index
-    if cas is not None and (cas != found or (cas == 0 and old is not None)):
-        return conflict(f"{what} {new.id!r}", cas, found)
+    if refused := conflict(cas, old, f"{what} %r", new.id):
+        return refused
     if any(one.name == new.name and one.id != new.id for one in rows.values()):
         return Refusal.ID_TAKEN, (
             f"a {what} with name {new.name!r} already exists; nothing changed: choose another name"
@@ -220,12 +218,7 @@ def _check_place(rows: dict[str, W], new: W, old: W | None, cas: int | None) -> 
     return None
 
 
-def _written(new: V, old: V | None, index: int) -> V:
-    created = index if old is None else old.create_index
-    return replaced(new, create_index=created, modify_index=index)
-
-
-def _delete(rows: dict[str, V], id: str, what: str) -> Reason | None:
+def _delete(rows: dict[str, Any], id: str, what: str) -> Reason | None:
     if id not in rows:
         return _unknown(what, id)
     del rows[id]

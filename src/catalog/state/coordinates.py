@@ -6,22 +6,15 @@ from collections.abc import Iterable
 from math import inf
 from typing import TypeVar
 
-from attrs import Factory, define
-
-from catalog.state.rows import Rows
+from catalog.state.rows import Rows, Table
 from catalog.state.snapshot import CoordinatesImage
 from catalog.values.model import Coordinate
 
 T = TypeVar("T")
 
 
-@define
-class CoordinateTable:
+class CoordinateTable(Table[Coordinate]):
     """Coordinates by node."""
-
-    index: int = 0
-    """Index of the last change to any coordinate."""
-    _rows: Rows[str, Coordinate] = Factory(Rows)
 
     def set(self, coordinate: Coordinate) -> None:
         """Store the coordinate of a node."""
@@ -30,14 +23,11 @@ class CoordinateTable:
 
     def forget(self, node: str) -> None:
         """Delete the coordinate of a node."""
-        if node in self._rows:
-            self._rows.delete(node)
+        self._rows.delete(node)
 
     def coordinates(self, node: str = "") -> tuple[Coordinate, ...]:
         """Return the coordinates of all nodes, sorted by name, or of one."""
-        names = [node] if node else sorted(self._rows)
-        found = map(self._rows.get, names)
-        return tuple(coordinate for coordinate in found if coordinate is not None)
+        return tuple(filter(None, [self.get(node)])) if node else self._rows.ordered()
 
     def sorted_near(self, origin: str, things: Iterable[tuple[str, T]]) -> list[T]:
         """Return values, each given with its node, sorted by the distance from `origin`.
@@ -51,17 +41,6 @@ class CoordinateTable:
             return inf if here is None or there is None else here.distance(there)
 
         return [thing for _, thing in sorted(things, key=how_far)]
-
-    def commit(self, index: int) -> bool:
-        """Commit the current entry; return true if it changed a coordinate."""
-        changed = bool(self._rows.commit())
-        if changed:
-            self.index = index
-        return changed
-
-    def rollback(self) -> None:
-        """Undo the current entry."""
-        self._rows.rollback()
 
     def image(self) -> CoordinatesImage:
         """Return the content of this table in canonical order."""

@@ -24,6 +24,7 @@ from typing import assert_never
 from attrs import Factory, define
 
 from catalog.state.refusals import conflict
+from catalog.state.rows import Groups
 from catalog.state.snapshot import KeysImage, Tombstone
 from catalog.values.commands import DeleteKey, KeyOperation, PutKey
 from catalog.values.model import KeyDelta, KeyValue
@@ -50,7 +51,7 @@ class KeyTable:
     _entries: dict[str, KeyValue] = Factory(dict)
     _order: list[str] = Factory(list)
     """The keys, sorted, so that those under a prefix are a slice."""
-    _held: dict[str, dict[str, None]] = Factory(dict)
+    _held: Groups[str] = Factory(Groups)
     """Keys by the session that holds them."""
     _tombstones: dict[str, Tombstone] = Factory(dict)
     """Oldest first."""
@@ -78,9 +79,8 @@ class KeyTable:
     def put(self, command: PutKey, index: int) -> Reason | None:
         """Write a key."""
         key, old = command.key, self._entries.get(command.key)
-        found = 0 if old is None else old.modify_index
-        if command.cas not in (None, found):
-            return conflict(f"key {key!r}", command.cas, found)
+        if refused := conflict(command.cas, old, "key %r", key):
+            return refused
         self.write(key, command.value, command.flags, index)
         return None
 
@@ -125,8 +125,8 @@ class KeyTable:
         old = self._entries.get(command.key)
         if old is None:
             return None
-        if command.cas not in (None, old.modify_index):
-            return conflict(f"key {command.key!r}", command.cas, old.modify_index)
+        if refused := conflict(command.cas, old, "key %r", old.key):
+            return refused
         self.remove(command.key)
         return None
 
@@ -208,7 +208,7 @@ class KeyTable:
 
     def held(self, session: str) -> tuple[str, ...]:
         """Return the keys that a session holds, sorted."""
-        return tuple(sorted(self._held.get(session, ())))
+        return self._held.of(session)
 
     def update(self, prefix: str, after: int | None, index: int) -> KeyDelta:
         """Return the changes under a prefix after an index, or all keys if some are forgotten.
@@ -260,26 +260,20 @@ class KeyTable:
         if old is None:
             insort(self._order, entry.key)
         elif old.session and old.session != entry.session:
-            self._unlink_session(old)
+            self._held.discard(old.session, old.key)
         self._enter(entry)
 
     def _enter(self, entry: KeyValue) -> None:
         self._entries[entry.key] = entry
         if entry.session:
-            self._held.setdefault(entry.session, {})[entry.key] = None
+            self._held.add(entry.session, entry.key)
 
     def _forget(self, key: str) -> None:
         old = self._entries.pop(key)
         self._before.setdefault(key, old)
         self._gone[key] = old.lock_index
         if old.session:
-            self._unlink_session(old)
-
-    def _unlink_session(self, old: KeyValue) -> None:
-        held = self._held[old.session]
-        del held[old.key]
-        if not held:
-            del self._held[old.session]
+            self._held.discard(old.session, old.key)
 
     def _remember(self, key: str, index: int) -> None:
         """Note the last change of a key."""

@@ -7,11 +7,12 @@ longest name that is a prefix of it, whose template is then filled in.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from functools import partial
 
 from attrs import Factory, define, evolve
 
-from catalog.state.rows import Rows
+from catalog.state.rows import Rows, Table, written
+from catalog.state.services import has_meta
 from catalog.state.snapshot import QueriesImage
 from catalog.values.model import Instance, Status, worst
 from catalog.values.patterns import Pattern
@@ -19,27 +20,19 @@ from catalog.values.prepared_queries import PreparedQuery, QueryService
 from catalog.values.results import Reason, Refusal
 from catalog.values.unchecked import replaced
 
-PLACE = re.compile(r"\$\{(?:name\.(full|prefix|suffix)|match\((\d{1,2})\)|agent\.segment)\}")
+PLACEHOLDER = re.compile(r"\$\{(?:name\.(full|prefix|suffix)|match\((\d{1,2})\)|agent\.segment)\}")
 
 
 @define
-class QueryTable:
+class QueryTable(Table[PreparedQuery]):
     """Queries by id."""
 
-    index: int = 0
-    """Index of the last change to any query."""
-    _rows: Rows[str, PreparedQuery] = Factory(Rows)
     _by_name: dict[str, str] = Factory(dict)
     """The IDs of queries with a name, by name."""
 
-    def get(self, query_id: str) -> PreparedQuery | None:
-        """Return a query by its ID."""
-        return self._rows.get(query_id)
-
     def queries(self) -> tuple[PreparedQuery, ...]:
         """Return all queries, sorted by ID."""
-        found = map(self._rows.get, sorted(self._rows))
-        return tuple(query for query in found if query is not None)
+        return self._rows.ordered()
 
     def of_session(self, session: str) -> list[str]:
         """Return the IDs of the queries that end with a session, sorted."""
@@ -54,29 +47,24 @@ class QueryTable:
                 f"another name"
             )
         old = self._rows.get(query.id)
-        created = index if old is None else old.create_index
-        query = replaced(query, create_index=created, modify_index=index)
+        query = written(query, old, index)
         if old is not None and replaced(query, modify_index=old.modify_index) == old:
             return None
         self._rows.set(query.id, query)
-        self._claim()
+        self._index_names()
         return None
 
     def delete(self, query_id: str) -> None:
         """Delete a query."""
-        if query_id in self._rows:
-            self._rows.delete(query_id)
-            self._claim()
+        if self._rows.delete(query_id):
+            self._index_names()
 
     def resolve(self, name: str) -> PreparedQuery | None:
         """Return the query that a name or ID selects, with its template filled in, or `None`."""
         query = self._rows.get(name) or self._rows.get(self._by_name.get(name, ""))
         if query is None:
-            for length in range(len(name), -1, -1):
-                query = self._rows.get(self._by_name.get(name[:length], ""))
-                if query is not None and query.is_template:
-                    break
-                query = self._catch_all() if length == 0 else None
+            found = (one for one in self.queries() if one.is_template and name.startswith(one.name))
+            query = max(found, key=lambda one: len(one.name), default=None)
         if query is None or not query.is_template:
             return query
         try:
@@ -84,18 +72,11 @@ class QueryTable:
         except ValueError:
             return None  # with this name the template gives an invalid service, tag or node
 
-    def commit(self, index: int) -> bool:
-        """Commit the current entry; return true if it changed a query."""
-        changed = bool(self._rows.commit())
-        if changed:
-            self.index = index
-        return changed
-
     def rollback(self) -> None:
         """Undo the current entry."""
         if self._rows.touched:
             self._rows.rollback()
-            self._claim()
+            self._index_names()
 
     def image(self) -> QueriesImage:
         """Return the content of this table in canonical order."""
@@ -105,17 +86,12 @@ class QueryTable:
     def from_image(cls, image: QueriesImage) -> QueryTable:
         """Return the table with this content."""
         table = cls(image.index, Rows({query.id: query for query in image.queries}))
-        table._claim()
+        table._index_names()
         return table
 
-    def _claim(self) -> None:
+    def _index_names(self) -> None:
         """Rebuild `_by_name`; there are few queries, and they seldom change."""
         self._by_name = {query.name: query.id for query in self._rows.values() if query.name}
-
-    def _catch_all(self) -> PreparedQuery | None:
-        """Return the template query without a name, which matches all names."""
-        nameless = (one for one in self.queries() if not one.name and one.is_template)
-        return next(nameless, None)
 
 
 def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
@@ -135,22 +111,18 @@ def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
             return groups[number] if number < len(groups) else ""
         return ""
 
-    service = _mapped(query.service, lambda text: PLACE.sub(value, text))
+    fill, service = partial(PLACEHOLDER.sub, value), query.service
+    service = evolve(
+        service,
+        service=fill(service.service) or "-",
+        near=fill(service.near),
+        tags=tuple(fill(tag) or "!" for tag in service.tags),
+        node_meta={key: fill(text) for key, text in service.node_meta.items()},
+        service_meta={key: fill(text) for key, text in service.service_meta.items()},
+    )
     if template.remove_empty_tags:
         service = evolve(service, tags=tuple(tag for tag in service.tags if tag.strip("! ")))
     return evolve(query, service=service)
-
-
-def _mapped(service: QueryService, change: Callable[[str], str]) -> QueryService:
-    """Return a query's service with a function applied to all its texts."""
-    return evolve(
-        service,
-        service=change(service.service) or "-",
-        near=change(service.near),
-        tags=tuple(change(tag) or "!" for tag in service.tags),
-        node_meta={key: change(text) for key, text in service.node_meta.items()},
-        service_meta={key: change(text) for key, text in service.service_meta.items()},
-    )
 
 
 def chosen(service: QueryService, instances: tuple[Instance, ...]) -> list[Instance]:
@@ -172,7 +144,5 @@ def _fits(service: QueryService, instance: Instance) -> bool:
                 return False
         elif wanted.lower() not in tags:
             return False
-    node, meta = instance.node.meta, instance.service.meta
-    return all(node.get(key) == text for key, text in service.node_meta.items()) and all(
-        meta.get(key) == text for key, text in service.service_meta.items()
-    )
+    on_node = has_meta(instance.node, service.node_meta)
+    return on_node and has_meta(instance.service, service.service_meta)

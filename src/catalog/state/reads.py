@@ -8,7 +8,7 @@ wakes all readers.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.requests import (
@@ -37,8 +37,9 @@ from catalog.requests import (
 )
 from catalog.state.queries import chosen
 from catalog.state.services import has_meta
-from catalog.values.model import KeyValue, NodeCheck, NodeView, View
+from catalog.values.model import Instance, KeyValue, NodeCheck, NodeView
 from catalog.values.prepared_queries import QueryResult, QueryService
+from catalog.values.unchecked import replaced
 
 if TYPE_CHECKING:
     from catalog.state.tables import Tables
@@ -49,7 +50,7 @@ Topic: TypeAlias = tuple[str, str]
 Found: TypeAlias = tuple[Any, int, tuple[Topic, ...]]
 """The result, its index, and the topics whose changes can change it."""
 
-R = TypeVar("R", bound=Read[Any])
+T = TypeVar("T", Instance, NodeView, NodeCheck)
 
 
 def find(tables: Tables, read: Read[Any]) -> Found:
@@ -57,18 +58,22 @@ def find(tables: Tables, read: Read[Any]) -> Found:
     return FINDERS[type(read)](tables, read)
 
 
+def _by_node(
+    tables: Tables, found: Iterable[T], meta: Mapping[str, str], near: str
+) -> tuple[T, ...]:
+    """Return the values on nodes with this metadata, sorted by their distance from `near`."""
+    if meta:
+        found = (one for one in found if has_meta(one.node, meta))
+    if near:
+        found = tables.coordinates.sorted_near(near, ((one.node.name, one) for one in found))
+    return tuple(found)
+
+
 def _lookup(tables: Tables, read: Lookup) -> Found:
-    view = tables.services.view(read.name, healthy=read.healthy)
-    topics: tuple[Topic, ...] = (("service", read.name),)
-    found = view.select(tag=read.tag)
-    if read.node_meta:
-        here = tuple(one for one in found.instances if has_meta(one.node, read.node_meta))
-        found = View(view.index, view.name, here)
-    if read.near:
-        by_node = [(one.node.name, one) for one in found.instances]
-        near = tables.coordinates.sorted_near(read.near, by_node)
-        found = View(view.index, view.name, tuple(near))
-    return found, view.index, topics
+    view = tables.services.view(read.name, healthy=read.healthy).select(tag=read.tag)
+    if read.node_meta or read.near:
+        view = replaced(view, instances=_by_node(tables, view.instances, read.node_meta, read.near))
+    return view, view.index, (("service", read.name),)
 
 
 def _services(tables: Tables, read: Services) -> Found:
@@ -82,14 +87,11 @@ def _services(tables: Tables, read: Services) -> Found:
 def _nodes(tables: Tables, read: Nodes) -> Found:
     services = tables.services
     look = services.node if read.instances else services.bare_node
-    found = [view for view in map(look, services.node_names()) if view is not None]
-    found = [view for view in found if has_meta(view.node, read.node_meta)]
-    if read.near:
-        by_name = [(view.node.name, view) for view in found]
-        found = tables.coordinates.sorted_near(read.near, by_name)
+    views = [view for view in map(look, services.node_names()) if view is not None]
+    found = _by_node(tables, views, read.node_meta, read.near)
     if read.instances:
-        return tuple(found), services.index, (("everything", ""),)
-    return tuple(found), services.nodes_index, (("nodes", ""),)
+        return found, services.index, (("everything", ""),)
+    return found, services.nodes_index, (("nodes", ""),)
 
 
 def _node(tables: Tables, read: GetNode) -> Found:
@@ -101,15 +103,11 @@ def _checks(tables: Tables, read: Checks) -> Found:
     services = tables.services
     index = services.checks_index(read.status)
     topics = [("checks", read.status.value if read.status else "")]
-    found: list[NodeCheck] = services.checks(read.status)
     if read.node_meta:
-        found = [one for one in found if has_meta(one.node, read.node_meta)]
         index = max(index, services.nodes_index)
         topics.append(("nodes", ""))
-    if read.near:
-        by_node = [(one.node.name, one) for one in found]
-        found = tables.coordinates.sorted_near(read.near, by_node)
-    return tuple(found), index, tuple(topics)
+    found = _by_node(tables, services.checks(read.status), read.node_meta, read.near)
+    return found, index, tuple(topics)
 
 
 def _get(tables: Tables, read: Get) -> Found:
@@ -118,11 +116,8 @@ def _get(tables: Tables, read: Get) -> Found:
 
 
 def _keys(tables: Tables, read: Keys) -> Found:
-    prefix, separator = read.prefix, read.separator
-    keys = tables.keys.keys(prefix)
-    if separator:
-        keys = tuple(dict.fromkeys(_rolled_up(key, len(prefix), separator) for key in keys))
-    return keys, *_prefix(tables, prefix, empty=not keys)
+    keys = read.rolled_up(tables.keys.keys(read.prefix))
+    return keys, *_prefix(tables, read.prefix, empty=not keys)
 
 
 def _prefix(tables: Tables, prefix: str, *, empty: bool) -> tuple[int, tuple[Topic, ...]]:
@@ -134,11 +129,6 @@ def _prefix(tables: Tables, prefix: str, *, empty: bool) -> tuple[int, tuple[Top
     if empty:
         return tables.keys.last_index, (("prefix", ""),)
     return tables.keys.prefix_index(prefix), (("prefix", prefix),)
-
-
-def _rolled_up(key: str, start: int, separator: str) -> str:
-    at = key.find(separator, start)
-    return key if at < 0 else key[: at + len(separator)]
 
 
 def _items(tables: Tables, read: Items) -> Found:
@@ -171,13 +161,10 @@ def _execute(tables: Tables, read: ExecuteQuery) -> Found:
     if query is None:
         return None, index, (("queries", ""),)
     view = tables.services.view(query.service.service)
-    found = chosen(query.service, view.instances)
     near = _origin(tables, read, query.service)
-    if near:
-        by_node = [(one.node.name, one) for one in found]
-        found = tables.coordinates.sorted_near(near, by_node)
+    found = _by_node(tables, chosen(query.service, view.instances), {}, near)
     topics = (("queries", ""), ("service", view.name))
-    return QueryResult(query, tuple(found), near), max(index, view.index), topics
+    return QueryResult(query, found, near), max(index, view.index), topics
 
 
 def _origin(tables: Tables, read: ExecuteQuery, service: QueryService) -> str:

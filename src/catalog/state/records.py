@@ -61,7 +61,7 @@ class NodeRecord:
         states = self.instances[owner].checks if owner else _node_checks(self.view)
         return next(state for state in states if state.id == check_id)
 
-    def claim(self) -> None:
+    def index_checks(self) -> None:
         """Rebuild `owners`."""
         self.owners = {state.id: NODE for state in _node_checks(self.view)}
         for service_id, instance in self.instances.items():
@@ -177,7 +177,7 @@ class Records:
                     instances[service_id] = instance
         for name in (*self.nodes_before, *(key[0] for key in self.before)):
             if name in self.by_name:
-                self.by_name[name].claim()
+                self.by_name[name].index_checks()
         self.clear()
 
     def clear(self) -> None:

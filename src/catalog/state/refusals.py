@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from catalog.values.results import Reason, Refusal
 
 
@@ -53,9 +55,16 @@ def check_taken(check_id: str, node: str, owner: str) -> Reason:
     )
 
 
-def conflict(what: str, cas: int | None, found: int) -> Reason:
-    """Refuse a command because the value has another index than expected."""
-    is_at = f"is at index {found}" if found else "does not exist"
+def conflict(cas: int | None, old: Any, what: str, *names: str) -> Reason | None:
+    """Refuse a command if the row `old` (`None`: absent) has another index than `cas` expects.
+
+    `what` describes the row, with a `%r` for each of the names.
+    """
+    found = 0 if old is None else old.modify_index
+    if cas is None or (cas == found and (cas or old is None)):  # built-in rows have the index 0
+        return None
+    is_at = "does not exist" if old is None else f"is at index {found}"
     return Refusal.CONFLICT, (
-        f"{what} {is_at}, and {cas} was expected; nothing changed: read it again and decide then"
+        f"{what % names} {is_at}, and {cas} was expected; nothing changed: read it again and "
+        f"decide then"
     )

@@ -167,7 +167,7 @@ class Registry:
 
     def rules(self) -> RulesInForce | None:
         """Return the autopilot's rules, or `None` if they were never changed."""
-        return self._tables.rules.get()
+        return self._tables.rules.get(None)
 
     @property
     def tables(self) -> Tables:

@@ -1,4 +1,4 @@
-"""A table that can undo the current log entry.
+"""The parts of all tables: rows that can undo the current log entry, and their indexes.
 
 A transaction is carried out step by step, because each step sees the effects of earlier ones. If a
 step fails, all of them are undone. So a table keeps the previous state of each changed row until
@@ -8,12 +8,20 @@ step fails, all of them are undone. So a table keeps the previous state of each 
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from attrs import Factory, define, field
 
+from catalog.values.unchecked import replaced
+
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
+
+
+def written(new: V, old: Any, index: int) -> V:
+    """Return a row as the entry at `index` writes it in place of `old`, which may be `None`."""
+    created = index if old is None else old.create_index
+    return replaced(new, create_index=created, modify_index=index)
 
 
 @define
@@ -23,9 +31,6 @@ class Rows(Generic[K, V]):
     _rows: dict[K, V] = Factory(dict)
     _before: dict[K, V | None] = field(factory=dict, init=False)
     """The previous state of the rows that the current entry changed."""
-
-    def __len__(self) -> int:
-        return len(self._rows)
 
     def __contains__(self, key: K) -> bool:
         return key in self._rows
@@ -41,15 +46,20 @@ class Rows(Generic[K, V]):
         """Return the rows, in the order of their creation."""
         return self._rows.values()
 
+    def ordered(self: Rows[str, V]) -> tuple[V, ...]:
+        """Return the rows, sorted by key."""
+        return tuple(self._rows[key] for key in sorted(self._rows))
+
     def set(self, key: K, row: V) -> None:
         """Add or replace a row."""
         self._before.setdefault(key, self._rows.get(key))
         self._rows[key] = row
 
-    def delete(self, key: K) -> V:
-        """Remove an existing row, and return it."""
-        row = self._rows.pop(key)
-        self._before.setdefault(key, row)
+    def delete(self, key: K) -> V | None:
+        """Remove a row and return it; `None` if it does not exist."""
+        row = self._rows.pop(key, None)
+        if row is not None:
+            self._before.setdefault(key, row)
         return row
 
     @property
@@ -71,6 +81,49 @@ class Rows(Generic[K, V]):
                 self._rows.pop(key, None)
             else:
                 self._rows[key] = row
+
+
+@define
+class Table(Generic[V]):
+    """Rows by name, whose readers all wait for one index."""
+
+    index: int = 0
+    """Index of the last change to any row."""
+    _rows: Rows[str, V] = Factory(Rows)
+
+    def get(self, name: str) -> V | None:
+        """Return a row, or `None`."""
+        return self._rows.get(name)
+
+    def commit(self, index: int) -> bool:
+        """Commit the current entry; return true if it changed a row."""
+        changed = bool(self._rows.commit())
+        if changed:
+            self.index = index
+        return changed
+
+    def rollback(self) -> None:
+        """Undo the current entry."""
+        self._rows.rollback()
+
+
+class Groups(dict[K, set[str]]):
+    """The names of rows by a value that they have in common."""
+
+    def of(self, key: K) -> tuple[str, ...]:
+        """Return the names in a group, sorted."""
+        return tuple(sorted(self.get(key, ())))
+
+    def add(self, key: K, name: str) -> None:
+        """Add a name to a group."""
+        self.setdefault(key, set()).add(name)
+
+    def discard(self, key: K, name: str) -> None:
+        """Remove a name if it is in a group, and remove the group with its last name."""
+        if (group := self.get(key)) is not None:
+            group.discard(name)
+            if not group:
+                del self[key]
 
 
 @define

@@ -15,7 +15,7 @@ and `rollback` undoes them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from attrs import Factory, define
 
@@ -27,7 +27,7 @@ from catalog.state.refusals import (
     unknown_node,
     unknown_service,
 )
-from catalog.state.rows import Indexes
+from catalog.state.rows import Indexes, written
 from catalog.state.snapshot import ServicesImage
 from catalog.values.commands import (
     DeregisterCheck,
@@ -52,6 +52,9 @@ from catalog.values.model import (
 )
 from catalog.values.results import Reason
 from catalog.values.unchecked import replaced
+
+SERVICE = "service %r on node %r"
+CHECK = "check %r on node %r"
 
 
 @define
@@ -98,16 +101,13 @@ class ServiceTable:
         """Add or redefine a node."""
         node = command.node
         record = self.records.get(node.name)
-        if command.cas is not None:
-            found = 0 if record is None else record.view.node.modify_index
-            if found != command.cas:
-                return conflict(f"node {node.name!r}", command.cas, found)
+        old = None if record is None else record.view.node
+        if refused := conflict(command.cas, old, "node %r", node.name):
+            return refused
+        node = written(node, old, index)
         if record is None:
-            node = replaced(node, create_index=index, modify_index=index)
             self.records.set_node(NodeView(node, None, index, index))
-        elif command.update and record.view.node != node:
-            created = record.view.node.create_index
-            node = replaced(node, create_index=created, modify_index=index)
+        elif command.update and old != node:
             self.records.set_node(replaced(record.view, node=node, modify_index=index))
         return None
 
@@ -116,9 +116,8 @@ class ServiceTable:
         record = self.records.get(command.node)
         if record is None:
             return None
-        found = record.view.node.modify_index
-        if command.cas not in (None, found):
-            return conflict(f"node {command.node!r}", command.cas, found)
+        if refused := conflict(command.cas, record.view.node, "node %r", command.node):
+            return refused
         for service_id in sorted(record.instances):
             self.records.remove(record, service_id)
         self.records.remove_node(record)
@@ -131,9 +130,8 @@ class ServiceTable:
         if record is None:
             return unknown_node(name)
         old = record.instances.get(service.id)
-        found = 0 if old is None else old.service.modify_index
-        if command.cas not in (None, found):
-            return conflict(f"service {service.id!r} on node {name!r}", command.cas, found)
+        if refused := conflict(command.cas, old and old.service, SERVICE, service.id, name):
+            return refused
         if command.keep_checks and old is not None:
             service = replaced(service, checks=old.service.checks)
         for check_id in service.named_checks():
@@ -159,13 +157,11 @@ class ServiceTable:
     def deregister_service(self, command: DeregisterService) -> Reason | None:
         """Remove a service."""
         record = self.records.get(command.node)
-        instance = None if record is None else record.instances.get(command.service_id)
-        if record is None or instance is None:
+        old = None if record is None else record.instances.get(command.service_id)
+        if record is None or old is None:
             return None
-        found = instance.service.modify_index
-        if command.cas not in (None, found):
-            what = f"service {command.service_id!r} on node {command.node!r}"
-            return conflict(what, command.cas, found)
+        if refused := conflict(command.cas, old.service, SERVICE, command.service_id, command.node):
+            return refused
         self.records.remove(record, command.service_id)
         return None
 
@@ -185,9 +181,8 @@ class ServiceTable:
         old = None if record is None else record.state(command.check_id)
         if record is None or old is None:
             return None
-        if command.cas not in (None, old.modify_index):
-            what = f"check {command.check_id!r} on node {command.node!r}"
-            return conflict(what, command.cas, old.modify_index)
+        if refused := conflict(command.cas, old, CHECK, command.check_id, command.node):
+            return refused
         self.records.remove_check(record, command.check_id, index)
         return None
 
@@ -271,7 +266,7 @@ class ServiceTable:
         for name, instances in sorted(self._by_name.items()):
             here = [one for one in instances.values() if has_meta(one.node, node_meta)]
             if here:
-                found[name] = tuple(sorted({tag for one in here for tag in one.service.tags}))
+                found[name] = tags_of(here)
         return found
 
     def node(self, name: str) -> NodeView | None:
@@ -309,16 +304,13 @@ class ServiceTable:
 
     def checks(self, status: Status | None) -> list[NodeCheck]:
         """Return all checks with a status, sorted by node and ID; `None`: any status."""
-        found = []
-        for name in sorted(self.records.by_name):
-            record = self.records.by_name[name]
-            for check_id in sorted(record.owners):
-                state = record.state(check_id)
-                if state is not None and status in (None, state.status):
-                    owner = record.instances.get(record.owners[check_id])
-                    service = None if owner is None else owner.service
-                    found.append(NodeCheck(record.view.node, service, state))
-        return found
+        found = (
+            self.check(name, check_id)
+            for name, record in sorted(self.records.by_name.items())
+            for check_id in sorted(record.owners)
+            if (state := record.state(check_id)) and status in (None, state.status)
+        )
+        return list(filter(None, found))
 
     def checks_index(self, status: Status | None) -> int:
         """Return the index of the last change of any check that had or got this status."""
@@ -360,7 +352,7 @@ class ServiceTable:
             for instance in row.joined():
                 record.instances[instance.service.id] = instance
                 table._by_name.setdefault(instance.service.name, {})[instance.key] = instance
-            record.claim()
+            record.index_checks()
         return table
 
     def _put_check(
@@ -374,23 +366,16 @@ class ServiceTable:
         if record.owners.get(check.id, owner) != owner:
             return check_taken(check.id, name, record.owners[check.id])
         old = record.state(check.id)
-        found = 0 if old is None else old.modify_index
-        if cas not in (None, found):
-            return conflict(f"check {check.id!r} on node {name!r}", cas, found)
+        if refused := conflict(cas, old, CHECK, check.id, name):
+            return refused
         if old != check:
-            created = index if old is None else old.create_index
-            state = replaced(check, create_index=created, modify_index=index)
-            self.records.set_check(record, owner, state, index)
+            self.records.set_check(record, owner, written(check, old, index), index)
         return None
 
     def _tags_of(self, name: str) -> tuple[str, ...]:
-        tags = self._tags.get(name)
-        if tags is None:
-            instances = self._by_name[name].values()
-            tags = self._tags[name] = tuple(
-                sorted({tag for one in instances for tag in one.service.tags})
-            )
-        return tags
+        if name not in self._tags:
+            self._tags[name] = tags_of(self._by_name[name].values())
+        return self._tags[name]
 
     def _index_by_name(self, name: str, change: Change) -> None:
         self._views.pop((name, False), None)
@@ -399,9 +384,8 @@ class ServiceTable:
         instances = self._by_name.setdefault(name, {})
         if change.kind is not ChangeKind.REMOVED:
             instances[change.instance.key] = change.instance
-            self._indexes.move(name, change.index)
-            return
-        del instances[change.instance.key]
+        else:
+            del instances[change.instance.key]
         if instances:
             self._indexes.move(name, change.index)
         else:
@@ -409,9 +393,14 @@ class ServiceTable:
             self._indexes.end(name, change.index)
 
 
-def has_meta(node: Node, wanted: Mapping[str, str]) -> bool:
-    """Return true if a node has all of this metadata."""
-    return all(node.meta.get(key) == value for key, value in wanted.items())
+def has_meta(one: Node | Service, wanted: Mapping[str, str]) -> bool:
+    """Return true if a node or a service has all of this metadata."""
+    return wanted.items() <= one.meta.items()
+
+
+def tags_of(instances: Iterable[Instance]) -> tuple[str, ...]:
+    """Return the tags of these instances, sorted and without repetitions."""
+    return tuple(sorted({tag for one in instances for tag in one.service.tags}))
 
 
 def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[CheckState, ...]:

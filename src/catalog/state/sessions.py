@@ -7,17 +7,12 @@ then releases its keys.
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from attrs import Factory, define
 
-from catalog.state.rows import Indexes, Rows
+from catalog.state.rows import Groups, Indexes, Rows, written
 from catalog.state.snapshot import SessionsImage
 from catalog.values.model import Session
 from catalog.values.results import Reason, Refusal
-from catalog.values.unchecked import replaced
-
-K = TypeVar("K")
 
 
 @define
@@ -27,8 +22,8 @@ class SessionTable:
     index: int = 0
     """Index of the last creation or end of a session."""
     _rows: Rows[str, Session] = Factory(Rows)
-    _by_node: dict[str, dict[str, None]] = Factory(dict)
-    _by_check: dict[tuple[str, str], dict[str, None]] = Factory(dict)
+    _by_node: Groups[str] = Factory(Groups)
+    _by_check: Groups[tuple[str, str]] = Factory(Groups)
     """By node and check id."""
     _indexes: Indexes = Factory(Indexes)
     """By node."""
@@ -44,32 +39,31 @@ class SessionTable:
                 f"session {session.id!r} already exists; nothing changed: choose another ID at "
                 f"random"
             )
-        session = replaced(session, create_index=index, modify_index=index)
+        session = written(session, None, index)
         self._rows.set(session.id, session)
         self._link(session)
         return None
 
     def remove(self, session_id: str) -> Session | None:
         """Remove a session and return it; `None` if it does not exist."""
-        if session_id not in self._rows:
-            return None
-        session = self._rows.delete(session_id)
-        self._unlink(session)
+        if session := self._rows.delete(session_id):
+            self._by_node.discard(session.node, session_id)
+            for check_id in session.checks:
+                self._by_check.discard((session.node, check_id), session_id)
         return session
 
     def on_node(self, node: str) -> tuple[str, ...]:
         """Return the IDs of a node's sessions, sorted."""
-        return tuple(sorted(self._by_node.get(node, ())))
+        return self._by_node.of(node)
 
     def on_check(self, node: str, check_id: str) -> tuple[str, ...]:
         """Return the IDs of the sessions that depend on a check, sorted."""
-        return tuple(sorted(self._by_check.get((node, check_id), ())))
+        return self._by_check.of((node, check_id))
 
     def sessions(self, node: str = "") -> tuple[Session, ...]:
         """Return all sessions, or those of a node, sorted by ID."""
         ids = self.on_node(node) if node else sorted(self._rows)
-        found = map(self._rows.get, ids)
-        return tuple(session for session in found if session is not None)
+        return tuple(filter(None, map(self._rows.get, ids)))
 
     def node_index(self, node: str) -> int:
         """Return the index of the last creation or end of a session of this node."""
@@ -124,18 +118,6 @@ class SessionTable:
         return table
 
     def _link(self, session: Session) -> None:
-        self._by_node.setdefault(session.node, {})[session.id] = None
+        self._by_node.add(session.node, session.id)
         for check_id in session.checks:
-            self._by_check.setdefault((session.node, check_id), {})[session.id] = None
-
-    def _unlink(self, session: Session) -> None:
-        _drop(self._by_node, session.node, session.id)
-        for check_id in session.checks:
-            _drop(self._by_check, (session.node, check_id), session.id)
-
-
-def _drop(groups: dict[K, dict[str, None]], key: K, member: str) -> None:
-    group = groups.get(key, {})
-    group.pop(member, None)  # a session may list a check twice
-    if not group:
-        groups.pop(key, None)
+            self._by_check.add((session.node, check_id), session.id)

@@ -13,21 +13,23 @@ from typing import assert_never
 from attrs import Factory, define
 
 from catalog.state.access import AccessTable
-from catalog.state.autopilot import RulesTable
 from catalog.state.coordinates import CoordinateTable
 from catalog.state.keys import KeyTable
 from catalog.state.locks import Locks
 from catalog.state.queries import QueryTable
 from catalog.state.refusals import (
+    conflict,
     critical_check,
     unknown_check,
     unknown_node,
     unknown_session,
 )
+from catalog.state.rows import Rows, written
 from catalog.state.services import ServiceTable
 from catalog.state.sessions import SessionTable
 from catalog.state.snapshot import Image
 from catalog.state.timeline import Timeline
+from catalog.values.autopilot import RulesInForce
 from catalog.values.commands import (
     Acquire,
     CreateSession,
@@ -62,7 +64,8 @@ class Tables:
     locks: Locks = Factory(lambda self: Locks(self.keys, self.sessions), takes_self=True)
     queries: QueryTable = Factory(QueryTable)
     coordinates: CoordinateTable = Factory(CoordinateTable)
-    rules: RulesTable = Factory(RulesTable)
+    rules: Rows[None, RulesInForce] = Factory(Rows)
+    """The only row is the autopilot's configuration, if an operator has changed it."""
     access: AccessTable = Factory(AccessTable)
     """Changed by log entries of their own, not by `operate`."""
     timeline: Timeline = Factory(Timeline)
@@ -112,7 +115,7 @@ class Tables:
                         self.coordinates.set(coordinate)
                 return None
             case SetRules():
-                return self.rules.set(operation, index)
+                return self._set_rules(operation, index)
             case _:
                 assert_never(operation)
         if services.records.lost_checks:
@@ -154,7 +157,7 @@ class Tables:
             delays=self.locks.image(),
             queries=self.queries.image(),
             coordinates=self.coordinates.image(),
-            rules=self.rules.get(),
+            rules=self.rules.get(None),
             access=self.access.image(),
             timeline=self.timeline.image(),
         )
@@ -170,10 +173,17 @@ class Tables:
             locks=Locks.from_image(keys, sessions, image.delays),
             queries=QueryTable.from_image(image.queries),
             coordinates=CoordinateTable.from_image(image.coordinates),
-            rules=RulesTable.from_image(image.rules),
+            rules=Rows({} if image.rules is None else {None: image.rules}),
             access=AccessTable.from_image(image.access),
             timeline=Timeline(image.timeline),
         )
+
+    def _set_rules(self, command: SetRules, index: int) -> Reason | None:
+        old = self.rules.get(None)
+        if refused := conflict(command.cas, old, "the autopilot's configuration"):
+            return refused
+        self.rules.set(None, written(RulesInForce(command.rules), old, index))
+        return None
 
     def _create_session(self, session: Session, index: int) -> Reason | None:
         if self.services.bare_node(session.node) is None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
+from functools import partial
 from heapq import merge
 from operator import attrgetter
 from typing import Any, Final
@@ -197,28 +198,13 @@ class Timeline:
         if old is not None and old.started_ms != new.started_ms:
             self._add(HistoryKind.NODE, f"{node} restarted", "", node, node=node)
         known = {(one.kind, one.peer): one for one in old.problems} if old else {}
+        add = partial(self._add, HistoryKind.NODE, origin=node, node=node)
         for one in new.problems:
             before = known.pop((one.kind, one.peer), None)
             if before is None or before.status is not one.status:
-                self._add(
-                    HistoryKind.NODE,
-                    one.text,
-                    one.cause,
-                    node,
-                    one.status,
-                    node=node,
-                    peer=one.peer,
-                )
+                add(one.text, one.cause, status=one.status, peer=one.peer)
         for one in known.values():
-            self._add(
-                HistoryKind.NODE,
-                f"resolved: {one.text}",
-                "",
-                node,
-                Status.PASSING,
-                node=node,
-                peer=one.peer,
-            )
+            add(f"resolved: {one.text}", status=Status.PASSING, peer=one.peer)
 
     def _add(
         self,

@@ -120,8 +120,7 @@ def _expect(tables: Tables, expectation: Expectation) -> tuple[Reason | None, tu
     entry = tables.keys.get(key)
     match expectation:
         case ExpectIndex(_, index):
-            found = 0 if entry is None else entry.modify_index
-            refused = None if found == index else conflict(f"key {key!r}", index, found)
+            refused = conflict(index, entry, "key %r", key)
         case ExpectHolder(_, session):
             held = entry is not None and entry.session == session
             text = f"key {key!r} is not held by session {session!r}"
