@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from datetime import datetime
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from uuid import uuid4
 
 import trio
-from attrs import define, evolve, field, frozen
+from attrs import define, evolve
 
 import quorum
 import rumor
@@ -31,6 +31,7 @@ from catalog.node.join import other_datacenter
 from catalog.node.keys import change_keys
 from catalog.node.members import KnownAgents
 from catalog.node.problems import ProblemReports
+from catalog.node.statistics import AgentStatistics
 from catalog.node.unique_name import UniqueName
 from catalog.requests import (
     AgentDetails,
@@ -57,7 +58,7 @@ from catalog.rpc.network import Network
 from catalog.server.autopilot_task import Autopilot
 from catalog.server.bootstrap_task import wait_removed
 from catalog.server.replica import Replica
-from catalog.values.model import Role, Status
+from catalog.values.model import Role
 from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
 from catalog.wan.failover import execute
@@ -71,25 +72,6 @@ LEAVE_SECONDS_MAX: Final = 5.0
 """Limit for each step of leaving."""
 RESPONSE_SECONDS: Final = 0.5
 """Time between the response to `Leave` and the end of the agent, in which the caller gets it."""
-
-
-@frozen
-class AgentStatistics:
-    """Numbers about a running agent."""
-
-    gossip: rumor.AgentStatistics
-    services: int
-    """Services that are registered with this agent."""
-    connections: int
-    """Connections that other agents and clients have opened to this one."""
-    waiting: int
-    """Their requests that wait for a change (blocking queries)."""
-    replica_age: float | None
-    """Seconds since the server's replica was last known to be current; `None`: no server."""
-    gossip_wan: rumor.AgentStatistics | None
-    """The WAN gossip pool; `None`: this agent is not in it."""
-    checks: Mapping[Status, int] = field(factory=dict, hash=False)
-    """The number of checks of this agent with each status."""
 
 
 @define(eq=False, kw_only=True)

@@ -253,17 +253,11 @@ def _routes(
             hint=LeaderHint(network.connections),
             **to_others,
         )
-    elsewhere: DirectWanRoute | IndirectWanRoute
     if wan is not None and pool is not None:
-        elsewhere = DirectWanRoute(pool, wan.connections, **to_others)
-    else:
-        elsewhere = IndirectWanRoute(
-            network.connections,
-            lambda: agents.known,
-            datacenter=config.datacenter,
-            **to_others,
-        )
-    return servers, elsewhere
+        return servers, DirectWanRoute(pool, wan.connections, **to_others)
+    return servers, IndirectWanRoute(
+        network.connections, lambda: agents.known, datacenter=config.datacenter, **to_others
+    )
 
 
 def _install_handlers(parts: Parts, *others: object) -> None:

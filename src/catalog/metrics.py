@@ -11,13 +11,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, Protocol
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from catalog.agent import Agent, AgentStatistics
+import quorum
+from catalog.node.statistics import AgentStatistics
 from catalog.values.model import Status
 from quorum.metrics import ServerCollector
 from quorumkit.metrics import collected
@@ -26,15 +27,26 @@ from rumor.metrics import families
 LABELS: Final = ("agent",)
 
 
+class Monitored(Protocol):
+    """The part of `catalog.Agent` that metrics are read from."""
+
+    @property
+    def name(self) -> str:
+        """The name of the agent."""
+
+    @property
+    def server(self) -> quorum.Server | None:
+        """Its Raft server."""
+
+    def statistics(self) -> AgentStatistics:
+        """Return its numbers."""
+
+
 class AgentCollector(Collector):
     """Gives a registry the metrics of one agent, labelled with its name."""
 
-    def __init__(self, agent: Agent) -> None:
+    def __init__(self, agent: Monitored) -> None:
         self._agent = agent
-
-    def describe(self) -> Iterator[Metric]:
-        """Yield nothing, because all agents of a process use the same metric names."""
-        yield from ()
 
     def collect(self) -> Iterator[Metric]:
         """See `prometheus_client.registry.Collector.collect`."""
@@ -48,13 +60,13 @@ class AgentCollector(Collector):
 
 
 @contextmanager
-def exported(agent: Agent, registry: CollectorRegistry) -> Iterator[None]:
+def exported(agent: Monitored, registry: CollectorRegistry) -> Iterator[None]:
     """Register an agent for the `with` block."""
     with collected(AgentCollector(agent), registry):
         yield
 
 
-def exposition(agent: Agent) -> str:
+def exposition(agent: Monitored) -> str:
     """Return an agent's metrics in Prometheus' text format."""
     registry = CollectorRegistry()
     with exported(agent, registry):

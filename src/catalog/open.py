@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
@@ -58,10 +58,10 @@ async def open_catalog(
         for warning in agent_warnings(config):
             log.warning("%s", warning)
         home = await stack.enter_async_context(open_data_directory(config))
-        network = await stack.enter_async_context(_open_lan(config, trust))
+        network = await stack.enter_async_context(_open_network(config, trust))
         wan = None
         if config.bind_wan is not None:
-            wan = await stack.enter_async_context(_open_wan(config, config.bind_wan, trust))
+            wan = await stack.enter_async_context(_open_network(config, trust, config.bind_wan))
             config = evolve(config, advertise_wan=format_address(wan.address))
         agent = compose(
             config, network, home, wan=wan, trust=trust, discover=discover, wall_clock=time.time
@@ -78,8 +78,8 @@ class SocketNetwork:
     """The address at which others reach this agent."""
     connections: Connections
     serving: Serving
-    raft: Callable[[str], quorum.TcpLinks] | None = None
-    """Makes the links of the Raft server for a cluster ID."""
+    config: AgentConfig
+    trust: Trust | None
     gossip: rumor.Agent | None = None
 
     @property
@@ -114,9 +114,13 @@ class SocketNetwork:
 
     def open_links(self, cluster_id: str) -> quorum.TcpLinks:
         """See `Network.open_links`."""
-        assert self.raft is not None, "Raft servers only talk within a data centre"
-        self.listener.protocol(QUORUM_MAGIC).ready.set()
-        return self.raft(cluster_id)
+        config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
+        listener.ready.set()
+        role = server_role(config.datacenter)
+        tls = None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, role=role)
+        return quorum.TcpLinks(
+            config.name, cluster_id, listener=listener, config=config.raft, tls=tls
+        )
 
     async def serve(self, answer: Answer) -> None:
         """See `Network.serve`."""
@@ -124,93 +128,54 @@ class SocketNetwork:
 
 
 @asynccontextmanager
-async def _open_lan(config: AgentConfig, trust: Trust | None) -> AsyncIterator[SocketNetwork]:
-    """Open the port for the agents of this data centre, and for users."""
-    protocols = (MAGIC, QUORUM_MAGIC, RUMOR_MAGIC)
-    server = server_role(config.datacenter)
-
-    def names_of(_address: Address, hello: Hello) -> Sequence[str]:
-        """Agents send requests to servers, and to another agent that uses their own name."""
-        return config.certificate_names if hello.name == config.name else (server,)
-
-    async with (
-        open_listener(parse_address(config.bind), protocols, later=[QUORUM_MAGIC]) as listener,
-        open_connections(
-            cluster=config.cluster,
-            name=config.name,
-            trust=trust,
-            claims=names_of,
-        ) as connections,
-        background_tasks() as nursery,
-    ):
-        nursery.start_soon(listener.run)
-        yield SocketNetwork(
-            listener=listener,
-            address=_advertised(listener, config.advertise),
-            connections=connections,
-            serving=Serving(
-                cluster=config.cluster,
-                name=config.name,
-                datacenter=config.datacenter,
-                trust=trust,
-                per_host_max=config.connections_per_host_max,
-            ),
-            raft=lambda cluster_id: quorum.TcpLinks(
-                config.name,
-                cluster_id,
-                listener=listener.protocol(QUORUM_MAGIC),
-                config=config.raft,
-                tls=None
-                if trust is None
-                else ServersOnly(trust.cert, trust.key, trust.ca, role=server),
-            ),
-        )
-
-
-@asynccontextmanager
-async def _open_wan(
-    config: AgentConfig, bind: str, trust: Trust | None
+async def _open_network(
+    config: AgentConfig, trust: Trust | None, wan: str | None = None
 ) -> AsyncIterator[SocketNetwork]:
-    """Open the port for the servers of other data centres.
+    """Open the port for this data centre and for users, or the one at `wan` for other servers."""
+    name = wan_name(config.name, config.datacenter) if wan else config.name
+    cluster = config.pool_wan if wan else config.cluster
+    raft = () if wan else (QUORUM_MAGIC,)
+    bind = parse_address(wan or config.bind)
 
-    With TLS both ends prove their names, and that they are servers.
-    """
-    name = wan_name(config.name, config.datacenter)
-    network: SocketNetwork
+    def lan_claims(_address: Address, hello: Hello) -> Sequence[str]:
+        """Agents send requests to servers, and to another agent that uses their own name."""
+        return config.certificate_names if hello.name == name else (server_role(config.datacenter),)
 
-    def names_of(address: Address, hello: Hello) -> Sequence[str]:
+    def wan_claims(address: Address, hello: Hello) -> Sequence[str]:
+        """Between data centres both ends prove their names, and that they are servers."""
         expected = network.names_at(address)
         if hello.name not in expected:
             raise ProtocolError(f"{hello.name[:130]!r} is there, not {' or '.join(expected)}")
         return certified(hello.name)
 
-    async with open_listener(parse_address(bind), (MAGIC, RUMOR_MAGIC)) as listener:
-        host, _ = listener.address
-        async with (
-            open_connections(
-                cluster=config.pool_wan,
+    async with (
+        open_listener(bind, (MAGIC, RUMOR_MAGIC, *raft), later=raft) as listener,
+        open_connections(
+            cluster=cluster,
+            name=name,
+            trust=trust,
+            claims=wan_claims if wan else lan_claims,
+            source=listener.address[0] if wan and listener.address[0] not in WILDCARDS else None,
+        ) as connections,
+        background_tasks() as nursery,
+    ):
+        nursery.start_soon(listener.run)
+        network = SocketNetwork(
+            listener=listener,
+            address=_advertised(listener, config.advertise_wan if wan else config.advertise),
+            connections=connections,
+            serving=Serving(
+                cluster=cluster,
                 name=name,
+                datacenter=config.datacenter,
                 trust=trust,
-                claims=names_of,
-                source=None if host in WILDCARDS else host,
-            ) as connections,
-            background_tasks() as nursery,
-        ):
-            nursery.start_soon(listener.run)
-            network = SocketNetwork(
-                listener=listener,
-                address=_advertised(listener, config.advertise_wan),
-                connections=connections,
-                serving=Serving(
-                    cluster=config.pool_wan,
-                    name=name,
-                    datacenter=config.datacenter,
-                    trust=trust,
-                    claims=lambda hello: certified(hello.name),
-                    per_host_max=config.connections_per_host_max,
-                ),
-            )
-            yield network
+                claims=(lambda hello: certified(hello.name)) if wan else None,
+                per_host_max=config.connections_per_host_max,
+            ),
+            config=config,
+            trust=trust,
+        )
+        yield network
 
 
 def _advertised(listener: SharedListener, address: str | None) -> Address:

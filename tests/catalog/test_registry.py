@@ -36,8 +36,10 @@ from catalog.requests import (
 from catalog.values.commands import (
     Batch,
     DestroySession,
+    ExpectAbsent,
     Operation,
     PutKey,
+    ReadKey,
     RegisterCheck,
     RegisterNode,
     RegisterService,
@@ -46,7 +48,6 @@ from catalog.values.commands import (
 from catalog.values.keys import KeyChange
 from catalog.values.model import AliasCheck, CheckState
 from catalog.values.results import Refusal
-from catalog.values.transactions import ExpectAbsent, ReadKey
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")
 

@@ -14,7 +14,8 @@ from typing import Final
 import trio
 
 from catalog.config.access import AccessConfig
-from catalog.errors import CatalogError, StartError
+from catalog.config.saved_files import read_saved
+from catalog.errors import CatalogError
 from catalog.requests import AgentToken, SetAgentToken, answers
 from quorumkit.durable_files import write_durably
 
@@ -91,10 +92,5 @@ def _save(path: Path, data: bytes) -> None:
 
 
 def _load(path: Path) -> dict[str, str]:
-    try:
-        found = json.loads(path.read_bytes())
-    except FileNotFoundError:
-        return {}
-    except (OSError, ValueError) as error:
-        raise StartError(f"{path} cannot be read: {error}; delete it to start anew") from error
+    found = read_saved(path, json.loads, "delete it, and set the tokens again") or {}
     return {str(purpose): str(secret) for purpose, secret in found.items()}

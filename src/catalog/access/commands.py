@@ -21,6 +21,7 @@ from catalog.values.commands import (
     DeregisterNode,
     DeregisterService,
     DestroySession,
+    Expectation,
     Operation,
     PutKey,
     RegisterCheck,
@@ -36,7 +37,6 @@ from catalog.values.commands import (
     Transaction,
 )
 from catalog.values.prepared_queries import PreparedQuery
-from catalog.values.transactions import Expectation
 
 
 def needs_of_command(command: Command, facts: Facts) -> Iterator[Need]:
@@ -66,19 +66,13 @@ def needs_of_steps(steps: Iterable[Step], facts: Facts) -> Iterator[tuple[Need, 
         yield (Need("service", WRITE, name),) if name else tuple(needs_of_step(step, facts))
 
 
-def needs_of_step(step: Step, facts: Facts) -> Iterable[Need]:
+def needs_of_step(operation: Step, facts: Facts) -> Iterable[Need]:
     """Return the permissions for an operation, or for a step of a transaction.
 
     Steps that read need none: what the caller may not read is removed from the result.
     """
-    if isinstance(step, Operation):
-        return _needs_of_operation(step, facts)
-    if isinstance(step, Expectation):
-        return (Need("key", READ, step.key),)
-    return ()
-
-
-def _needs_of_operation(operation: Operation, facts: Facts) -> Iterable[Need]:
+    if not isinstance(operation, Operation):
+        return (Need("key", READ, operation.key),) if isinstance(operation, Expectation) else ()
     match operation:
         case PutKey(key) | Acquire(key) | Release(key):
             return (Need("key", WRITE, key),)

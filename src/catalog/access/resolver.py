@@ -15,7 +15,7 @@ from time import time
 from typing import Final, Protocol
 
 import trio
-from attrs import frozen
+from attrs import Factory, define, frozen
 
 import quorum
 from catalog.access.permissions import Permissions
@@ -76,20 +76,18 @@ class Resolver(Protocol):
         """Call a function if the token ends while the context is open."""
 
 
+@define(eq=False)
 class ReplicaResolver:
     """Looks into the replica of a server."""
 
-    def __init__(
-        self, replica: Replica, *, datacenter: str, default: Access, initial: str = ""
-    ) -> None:
-        self._initial = initial
-        """The configured management token, which a new leader creates in a moment."""
-        self._replica = replica
-        self._datacenter = datacenter
-        self._default = default
-        self._callers: dict[str, Caller] = {}
-        self._known: tuple[AccessTable, int] | None = None
-        """The table, and its index, from which the callers were made."""
+    _replica: Replica
+    _datacenter: str
+    _default: Access
+    _initial: str = ""
+    """The configured management token, which a new leader creates in a moment."""
+    _callers: dict[str, Caller] = Factory(dict)
+    _known: tuple[AccessTable, int] | None = None
+    """The table, and its index, from which the callers were made."""
 
     async def find(self, secret: str, *, fresh: bool = False) -> Caller:
         """See `Resolver.find`."""
@@ -144,16 +142,16 @@ class ReplicaResolver:
             registry.detach(topic, look)
 
 
+@define(eq=False)
 class RemoteResolver:
     """Asks servers, here or in the data centre that has the tokens."""
 
-    def __init__(self, ask: Ask, *, datacenter: str, default: Access, primary: str = "") -> None:
-        self._ask = ask
-        self._datacenter = datacenter
-        self._default = default
-        self._primary = primary
-        self._callers: dict[str, tuple[float, Caller]] = {}
-        """Cached callers with their expiry times."""
+    _ask: Ask
+    _datacenter: str
+    _default: Access
+    _primary: str = ""
+    _callers: dict[str, tuple[float, Caller]] = Factory(dict)
+    """Cached callers with their expiry times."""
 
     async def find(self, secret: str, *, fresh: bool = False) -> Caller:
         """See `Resolver.find`."""

@@ -57,7 +57,6 @@ from catalog.values.commands import (
     CreateSession,
     DeleteKey,
     DestroySession,
-    Operation,
     PutKey,
     Release,
     Step,
@@ -274,7 +273,7 @@ class Catalog(ContextManagers):
             Refused: the comparison failed; the key is unchanged.
 
         """
-        return await self._write(PutKey(key, value, flags=flags, cas=cas))
+        return (await self._apply(PutKey(key, value, flags=flags, cas=cas))).index
 
     async def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> int:
         """Delete a key, or with `recurse` all keys that start with it; return the entry's index.
@@ -283,7 +282,7 @@ class Catalog(ContextManagers):
             Refused: the comparison with `cas` failed; nothing was deleted.
 
         """
-        return await self._write(DeleteKey(key, cas=cas, recurse=recurse))
+        return (await self._apply(DeleteKey(key, cas=cas, recurse=recurse))).index
 
     async def items(
         self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
@@ -339,7 +338,7 @@ class Catalog(ContextManagers):
             lock_delay=lock_delay,
             node_checks=tuple(checks),
         )
-        await self._write(CreateSession(session))
+        await self._apply(CreateSession(session))
         return session.id
 
     async def renew_session(self, session: str) -> bool:
@@ -348,7 +347,7 @@ class Catalog(ContextManagers):
 
     async def destroy_session(self, session: str) -> int:
         """End a session and release its keys; an unknown session is no error."""
-        return await self._write(DestroySession(session))
+        return (await self._apply(DestroySession(session))).index
 
     async def sessions(
         self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
@@ -381,7 +380,7 @@ class Catalog(ContextManagers):
             Refused: the session does not hold the key.
 
         """
-        return await self._write(Release(key, value, session, flags=flags))
+        return (await self._apply(Release(key, value, session, flags=flags))).index
 
     # Agents.
 
@@ -416,9 +415,6 @@ class Catalog(ContextManagers):
         """Return the latest events that the agent received, oldest first."""
         found: EventList = await self.ask(Events(name))
         return found.events
-
-    async def _write(self, command: Operation) -> int:
-        return (await self._apply(command)).index
 
     async def _apply(self, command: Command) -> Applied:
         applied: Applied = await self.ask(Write(command))

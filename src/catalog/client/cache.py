@@ -82,12 +82,8 @@ class Cache:
                 self._views[healthy, tag] = view
         return view
 
-    def age(self, *, now: float) -> float:
-        """Return how long ago, in seconds, the copy was known to be current; `inf`: never."""
-        return now - self.contact
-
     def reset(self) -> None:
-        """Forget everything: for a cluster that was rebuilt, whose indexes start anew."""
+        """Forget everything, because the indexes of a rebuilt cluster start again."""
         self.index, self.contact = 0, -inf
         self._instances.clear()
         self._views.clear()
@@ -172,11 +168,7 @@ class KeyCache:
         """Return the keys with their values, sorted by key."""
         return tuple(self._entries[key] for key in sorted(self._entries))
 
-    def age(self, *, now: float) -> float:
-        """Return how long ago, in seconds, the copy was known to be current; `inf`: never."""
-        return now - self.contact
-
     def reset(self) -> None:
-        """Forget everything: for a cluster that was rebuilt, whose indexes start anew."""
+        """Forget everything, because the indexes of a rebuilt cluster start again."""
         self.index, self.contact = 0, -inf
         self._entries.clear()

@@ -24,13 +24,13 @@ from uuid import uuid4
 import trio
 
 from catalog.client.background import background_task
-from catalog.client.locks import ClientContext, Held, LiveSession, draft, open_session
+from catalog.client.locks import ClientContext, Held, LiveSession, open_session
 from catalog.client.mixed import MixedTransport
 from catalog.client.multiplexer import Multiplexer, Transport
 from catalog.client.subscriptions import KeySubscription, Subscribing, Subscription
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
 from catalog.requests import Consistency, Deregister, Get, Register, Request
-from catalog.values.keys import Behaviour
+from catalog.values.keys import Behaviour, Session
 from catalog.values.model import Service
 from quorumkit.backoff import pauses
 
@@ -177,8 +177,8 @@ class ContextManagers(ABC):
             Refused: one of the checks is unknown or critical.
 
         """
-        wanted = draft(
-            name, ttl, lock_delay=lock_delay, behaviour=behaviour, service_checks=service_checks
+        wanted = Session(
+            str(uuid4()), "?", name, behaviour, ttl, lock_delay, service_checks=service_checks
         )
         return open_session(ClientContext(self.ask, self._nursery, self._random), wanted)
 

@@ -28,7 +28,6 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from random import Random
 from typing import Any, Final
-from uuid import uuid4
 
 import trio
 from attrs import evolve, frozen
@@ -87,8 +86,8 @@ class ClientContext:
 class Lease:
     """A session or lock that the servers can revoke before its `with` block ends."""
 
-    def __init__(self, client_context: ClientContext) -> None:
-        self._client_context = client_context
+    def __init__(self, client: ClientContext) -> None:
+        self._client = client
         self._scope = trio.CancelScope()
         self._lost = ""
         self._ended = False
@@ -119,8 +118,8 @@ class Lease:
 class LiveSession(Lease):
     """A session that is renewed as long as its block runs; made by `Catalog.session`."""
 
-    def __init__(self, client_context: ClientContext, session: Session, *, ttl: float) -> None:
-        super().__init__(client_context)
+    def __init__(self, client: ClientContext, session: Session, *, ttl: float) -> None:
+        super().__init__(client)
         self.session = session
         self._ttl = ttl
         self._alive_until = 0.0
@@ -138,7 +137,7 @@ class LiveSession(Lease):
     @asynccontextmanager
     async def lock(self, key: str, value: bytes = b"") -> AsyncIterator[Held]:
         """Hold a key during the block; wait until it is free. See `Catalog.lock`."""
-        held = Held(self._client_context, self, value)
+        held = Held(self._client, self, value)
         async with held._holding([key], Get(key)):  # noqa: SLF001 - both classes belong together
             yield held
 
@@ -148,7 +147,7 @@ class LiveSession(Lease):
         if not 0 < limit <= SLOTS_MAX:
             raise ValueError(f"a semaphore has 1 to {SLOTS_MAX} slots, not {limit}")
         keys = [f"{prefix}/{number}" for number in range(limit)]
-        held = Held(self._client_context, self, value)
+        held = Held(self._client, self, value)
         async with held._holding(keys, Items(f"{prefix}/")):  # noqa: SLF001 - as above
             yield held
 
@@ -170,7 +169,7 @@ class LiveSession(Lease):
         with trio.CancelScope() as scope:
             self._waiting.add(scope)
             try:
-                await self._client_context.ask(query)
+                await self._client.ask(query)
             finally:
                 self._waiting.remove(scope)
 
@@ -181,13 +180,13 @@ class LiveSession(Lease):
             Refused: the node or one of the session's checks is unknown or critical.
 
         """
-        pause = self._client_context.pauses()
+        pause = self._client.pauses()
         give_up = trio.current_time() + SETTLE_SECONDS
         repeated = False
         while True:
             self._alive_until = trio.current_time() + self._ttl
             try:
-                applied = await self._client_context.ask(Write(CreateSession(self.session)))
+                applied = await self._client.ask(Write(CreateSession(self.session)))
             except Indeterminate:
                 if repeated:
                     raise
@@ -205,7 +204,7 @@ class LiveSession(Lease):
             while (now := trio.current_time()) < self._alive_until:
                 try:
                     with trio.move_on_at(self._alive_until):
-                        found = await self._client_context.ask(RenewSession(self.id))
+                        found = await self._client.ask(RenewSession(self.id))
                         if found is None:
                             self.lose(f"session {self.id} has ended at the servers")
                             return
@@ -224,28 +223,26 @@ class LiveSession(Lease):
         """End the session at the servers; after an error it ends with its TTL."""
         with trio.move_on_after(RELEASE_SECONDS, shield=True):
             try:
-                await self._client_context.ask(Write(DestroySession(self.id)))
+                await self._client.ask(Write(DestroySession(self.id)))
             except CatalogError as error:
                 log.info("session %s ends with its TTL: %s", self.id, error)
 
 
 @asynccontextmanager
-async def open_session(
-    client_context: ClientContext, wanted: Session
-) -> AsyncIterator[LiveSession]:
+async def open_session(client: ClientContext, wanted: Session) -> AsyncIterator[LiveSession]:
     """Keep a session alive during the block.
 
     Args:
-        client_context: see `ClientContext`.
-        wanted: the session; its node is replaced by that of the agent, see `draft`.
+        client: see `ClientContext`.
+        wanted: the session; its node is replaced by that of the agent.
 
     """
     assert wanted.ttl is not None, "without a TTL it would outlive its owner"
-    info = await client_context.ask(Info())
-    live = LiveSession(client_context, evolve(wanted, node=info.name), ttl=wanted.ttl)
+    info = await client.ask(Info())
+    live = LiveSession(client, evolve(wanted, node=info.name), ttl=wanted.ttl)
     try:
         await live.create()
-        async with background_task(client_context.nursery, live.keep):
+        async with background_task(client.nursery, live.keep):
             with live._revocable():  # noqa: SLF001 - this function is part of the class
                 yield live
     finally:
@@ -256,8 +253,8 @@ async def open_session(
 class Held(Lease):
     """A key that a session of this program holds."""
 
-    def __init__(self, client_context: ClientContext, session: LiveSession, value: bytes) -> None:
-        super().__init__(client_context)
+    def __init__(self, client: ClientContext, session: LiveSession, value: bytes) -> None:
+        super().__init__(client)
         self.key = ""
         """Empty until a key is reserved."""
         self.session = session
@@ -285,7 +282,7 @@ class Held(Lease):
 
         """
         steps = (ExpectHolder(self.key, self.session.id), PutKey(self.key, value))
-        applied = await self._client_context.ask(Write(Transaction(steps)))
+        applied = await self._client.ask(Write(Transaction(steps)))
         if not applied.ok:
             self.lose(f"key {self.key!r} is not held any more: {applied.detail}")
             raise SessionLost(self.lost)
@@ -297,7 +294,7 @@ class Held(Lease):
         """Hold one of these keys during the block; `query` reads all of them."""
         try:
             await self._acquire_any(keys, query)
-            async with background_task(self._client_context.nursery, self._watch):
+            async with background_task(self._client.nursery, self._watch):
                 with self._revocable():
                     yield
         finally:
@@ -306,14 +303,14 @@ class Held(Lease):
 
     async def _acquire_any(self, keys: Sequence[str], query: Read[Any]) -> None:
         """Wait until this task holds one of the keys."""
-        pause = self._client_context.pauses()
+        pause = self._client.pauses()
         while True:
             try:
-                reply = await self._client_context.ask(query)
+                reply = await self._client.ask(query)
                 found = reply.value if isinstance(reply.value, tuple) else (reply.value,)
                 entries = {entry.key: entry for entry in found if entry is not None}
                 delayed = False
-                for key in self._client_context.random.sample(keys, len(keys)):
+                for key in self._client.random.sample(keys, len(keys)):
                     if self.session.reserve(key, entries.get(key)):
                         self.key = key
                         refusal = await self._acquire(key)
@@ -337,11 +334,11 @@ class Held(Lease):
         After an error the outcome is unknown. Acquiring a key again has no further effect, so the
         request is repeated until there is an answer.
         """
-        pause = self._client_context.pauses()
+        pause = self._client.pauses()
         while True:
             try:
                 command = Acquire(key, self.value, self.session.id)
-                applied: Applied = await self._client_context.ask(Write(command))
+                applied: Applied = await self._client.ask(Write(command))
             except (Unavailable, Indeterminate) as error:
                 log.info("acquiring key %s again: %s", key, error)
                 await trio.sleep(next(pause))
@@ -365,7 +362,7 @@ class Held(Lease):
                 self.key, after=self._index, wait=WAIT_SECONDS, consistency=Consistency.STALE
             )
             try:
-                reply = await self._client_context.ask(query)
+                reply = await self._client.ask(query)
             except CatalogError:
                 await trio.sleep(PAUSE_SECONDS[1])
                 continue
@@ -381,22 +378,17 @@ class Held(Lease):
             await self._release_until_answered()
             return
         with suppress(RuntimeError):  # the client is closing, and ends the session
-            self._client_context.nursery.start_soon(self._release_until_answered)
+            self._client.nursery.start_soon(self._release_until_answered)
 
     async def _release_until_answered(self) -> None:
         """Release the key while its session lives, and only then let other tasks have it."""
-        pause = self._client_context.pauses()
+        pause = self._client.pauses()
         command = Release(self.key, self.value, self.session.id)
         while not self.lost and not self.session._ended:  # noqa: SLF001 - a class of this module
             try:
-                await self._client_context.ask(Write(command))
+                await self._client.ask(Write(command))
                 break
             except CatalogError as error:
                 log.info("releasing key %s again: %s", self.key, error)
                 await trio.sleep(next(pause))
         self.session.give_back(self.key)
-
-
-def draft(name: str, ttl: float, **settings: Any) -> Session:
-    """Return a session that does not exist yet; its node is filled in later."""
-    return Session(str(uuid4()), "?", name, ttl=ttl, **settings)

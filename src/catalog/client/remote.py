@@ -27,6 +27,7 @@ from catalog.values.model import Role
 from catalog.values.unchecked import replaced
 from catalog.values.wire import unpacked
 from quorumkit.addresses import Address
+from quorumkit.nursery import background_tasks
 
 log = logging.getLogger("catalog")
 
@@ -141,20 +142,12 @@ async def connect(
 
     """
     home = parse_address(address)
-    failure: Exception | None = None
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
         await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
-        async with trio.open_nursery() as nursery:
+        async with background_tasks() as nursery:
             client = Client(connections, home, nursery, hold=hold, token=token)
             nursery.start_soon(client.watch_agent)
-            try:
-                yield client
-            except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
-                failure = error
-            finally:
-                nursery.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
+            yield client
 
 
 async def _reach(connections: SocketConnections, address: Address, budget: RetryBudget) -> None:

@@ -36,7 +36,8 @@ def _patterns(value: Sequence[str]) -> tuple[str, ...]:
     return tuple(value)
 
 
-def _path(value: Path | str | None) -> Path | None:
+def optional_path(value: Path | str | None) -> Path | None:
+    """Convert a setting that names a file."""
     return None if value is None else Path(value)
 
 
@@ -68,7 +69,7 @@ class AccessConfig:
     gossip_services: tuple[str, ...] = field(default=(), converter=_patterns)
     """Names of the services that may use gossip replication, such as `web` or `cache-*`; the same
     on all agents. No server checks their instances: every agent with the gossip key can add one."""
-    audit_log: Path | None = field(default=None, converter=_path)
+    audit_log: Path | None = field(default=None, converter=optional_path)
     """A file to which each decision is written as a line of JSON; `None`: none."""
     audit_log_bytes_max: int = field(default=64 * 1024 * 1024, validator=instance_of(int))
     """The size at which the audit log is rotated."""

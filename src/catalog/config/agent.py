@@ -20,7 +20,7 @@ from attrs.validators import instance_of, optional
 import quorum.config
 import rumor.config
 from catalog.config import PORT, PORT_WAN, SERVERS_MAX
-from catalog.config.access import AccessConfig
+from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
@@ -140,10 +140,6 @@ def _strings(value: Iterable[str]) -> tuple[str, ...]:
     return tuple(value)
 
 
-def _path(value: Path | str | None) -> Path | None:
-    return None if value is None else Path(value)
-
-
 @frozen
 class AgentConfig:
     """Settings of one agent; see `open_catalog`."""
@@ -162,7 +158,7 @@ class AgentConfig:
     advertise: str | None = field(default=None, kw_only=True, validator=_check_bind)
     """`host:port` at which others reach this agent, if it is not `bind`: behind NAT, or if `bind`
     is a wildcard address."""
-    data_dir: Path | None = field(default=None, kw_only=True, converter=_path)
+    data_dir: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The directory for a server's log, and for every agent's registrations and gossip encryption
     keys. `None`: all of this is in memory, and lost when the agent stops."""
     join: tuple[str, ...] = field(
@@ -215,12 +211,12 @@ class AgentConfig:
         default=AccessConfig(), kw_only=True, validator=instance_of(AccessConfig)
     )
     """Access control; it is disabled by default."""
-    tls_ca: Path | None = field(default=None, kw_only=True, converter=_path)
+    tls_ca: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The certificate (PEM) of the authority that signs those of all agents and users. Set
     `tls_ca`, `tls_cert` and `tls_key` together; without them there is no TLS."""
-    tls_cert: Path | None = field(default=None, kw_only=True, converter=_path)
+    tls_cert: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The agent's certificate (PEM), with its name and role; `catalog tls create` makes it."""
-    tls_key: Path | None = field(default=None, kw_only=True, converter=_path)
+    tls_key: Path | None = field(default=None, kw_only=True, converter=optional_path)
     """The private key (PEM, not encrypted) of that certificate."""
     encrypt: str | None = field(default=None, kw_only=True, repr=False, validator=_check_key)
     """The gossip encryption key, the same on all agents: 32 random bytes as base64. After

@@ -13,6 +13,7 @@ from typing import Final
 from attrs import evolve
 
 from catalog.config.agent import AgentConfig
+from catalog.config.saved_files import read_saved
 from catalog.errors import StartError
 from quorumkit.durable_files import write_durably
 
@@ -34,22 +35,13 @@ def with_node_id(config: AgentConfig) -> AgentConfig:
 
 
 def _stored(path: Path) -> str:
-    try:
-        text = path.read_text(encoding="ascii")
-    except FileNotFoundError:
-        text = str(uuid.uuid4())
+    remedy = "it does not contain a UUID: delete it, and the agent chooses a new node ID"
+    node_id = read_saved(path, lambda data: uuid.UUID(data.decode().strip()), remedy)
+    if node_id is None:
+        node_id = uuid.uuid4()
         try:
             path.parent.mkdir(0o700, parents=True, exist_ok=True)  # it will contain secrets
-            write_durably(path, f"{text}\n".encode())
+            write_durably(path, f"{node_id}\n".encode())
         except OSError as error:
             raise StartError(f"{path} cannot be written: {error.strerror}") from error
-    except OSError as error:
-        raise StartError(f"{path} cannot be read: {error.strerror}") from error
-    except ValueError:
-        text = ""
-    try:
-        return str(uuid.UUID(text.strip()))
-    except ValueError:
-        raise StartError(
-            f"{path} does not contain a UUID: delete it, and the agent chooses a new node ID"
-        ) from None
+    return str(node_id)

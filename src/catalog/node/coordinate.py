@@ -12,6 +12,7 @@ from random import Random
 from typing import Final
 
 import trio
+from attrs import define
 
 import rumor
 from catalog.errors import CatalogError
@@ -27,22 +28,15 @@ MOVED_SECONDS: Final = 0.0001
 """Smaller changes, in seconds, are not sent."""
 
 
+@define(eq=False)
 class CoordinateUpdates:
     """Sends the coordinate when it has changed."""
 
-    def __init__(
-        self,
-        gossip: rumor.Agent,
-        ask: Ask,
-        *,
-        interval: float,
-        random: Random,
-    ) -> None:
-        self._gossip = gossip
-        self._ask = ask
-        self._interval = interval
-        self._random = random
-        self._told: Coordinate | None = None
+    _gossip: rumor.Agent
+    _ask: Ask
+    _interval: float
+    _random: Random
+    _sent: Coordinate | None = None
 
     async def run(self) -> None:
         """Send updates until cancelled."""
@@ -53,15 +47,15 @@ class CoordinateUpdates:
             here = Coordinate(
                 self._gossip.name, point.vector, point.error, point.adjustment, point.height
             )
-            if self._told is None or _has_moved(self._told, here):
+            if self._sent is None or _has_moved(self._sent, here):
                 try:
                     await self._ask(UpdateCoordinate(here))
                 except CatalogError as error:
                     log.debug("the coordinate of this node was not updated: %s", error)
                 else:
-                    self._told = here
+                    self._sent = here
 
 
 def _has_moved(one: Coordinate, two: Coordinate) -> bool:
-    way = dist(one.vector, two.vector) + abs(one.height - two.height)
-    return way + abs(one.adjustment - two.adjustment) > MOVED_SECONDS
+    distance = dist(one.vector, two.vector) + abs(one.height - two.height)
+    return distance + abs(one.adjustment - two.adjustment) > MOVED_SECONDS

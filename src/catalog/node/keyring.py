@@ -21,6 +21,7 @@ from typing import Final
 
 import rumor
 from catalog.config.agent import AgentConfig
+from catalog.config.saved_files import read_saved
 from catalog.errors import StartError
 from quorumkit.durable_files import write_durably
 from rumor.keyring import KEYS_MAX
@@ -88,7 +89,7 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
             return None if encrypt is None else rumor.Keyring(encrypt)
         path = config.data_dir / (FILE_WAN if wan else FILE)
         setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
-        stored_setting, keys = _read(path)
+        stored_setting, keys = read_saved(path, _parse, "restore it, or delete it") or ("", ())
         if encrypt is not None and setting != stored_setting:
             if keys and encrypt != keys[0]:
                 log.warning("%s: encrypt was changed; it is used instead of %s", config.name, path)
@@ -101,22 +102,16 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
                 path,
             )
         return StoredKeyring(path, setting, *keys) if keys else None
-    except (OSError, rumor.ConfigError) as error:
+    except rumor.ConfigError as error:
         raise StartError(f"gossip has no keys: {error}") from error
 
 
-def _read(path: Path) -> tuple[str, tuple[bytes, ...]]:
-    """Return the fingerprint of the setting and the keys; without a file there are none."""
-    try:
-        content = json.loads(path.read_bytes())
-        if isinstance(content, list):  # version 0.1.0 stored only the keys
-            content = {"encrypt": "", "keys": content}
-        keys = tuple(base64.b64decode(text, validate=True) for text in content["keys"])
-        setting = content["encrypt"]
-        if not keys or not isinstance(setting, str):
-            raise ValueError("it holds no keys")  # noqa: TRY301
-    except FileNotFoundError:
-        return "", ()
-    except (KeyError, TypeError, ValueError) as error:
-        raise StartError(f"{path} is damaged ({error}); restore it, or delete it") from error
-    return setting, keys
+def _parse(data: bytes) -> tuple[str, tuple[bytes, ...]]:
+    """Return the fingerprint of the setting, and the keys."""
+    content = json.loads(data)
+    if isinstance(content, list):  # version 0.1.0 stored only the keys
+        content = {"encrypt": "", "keys": content}
+    keys = tuple(base64.b64decode(text, validate=True) for text in content["keys"])
+    if not keys or not isinstance(content["encrypt"], str):
+        raise ValueError("it holds no keys")
+    return content["encrypt"], keys

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final
 
 import rumor
 from catalog.errors import Unavailable
 from catalog.requests import Ask, ChangeKeys, Consistency, KeyAction, KeysReport, Nodes
+
+CHANGES: Final = {
+    KeyAction.INSTALL: rumor.ClusterKeys.install,
+    KeyAction.USE: rumor.ClusterKeys.use,
+    KeyAction.REMOVE: rumor.ClusterKeys.remove,
+    KeyAction.ROTATE: rumor.ClusterKeys.rotate,
+}
 
 
 async def change_keys(
@@ -22,7 +29,10 @@ async def change_keys(
     if not request.force and request.action not in (KeyAction.LIST, KeyAction.INSTALL):
         await _check_reach(gossip, request, ask)
     try:
-        report = await _order(gossip.keys, request)
+        if request.action is KeyAction.LIST:
+            report = await gossip.keys.list()
+        else:
+            report = await CHANGES[request.action](gossip.keys, request.key)
     except rumor.KeysIncomplete as error:
         raise Unavailable(str(error)) from error
     except rumor.ConfigError as error:
@@ -30,22 +40,6 @@ async def change_keys(
     return KeysReport(
         len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
     )
-
-
-async def _order(keys: rumor.ClusterKeys, request: ChangeKeys) -> rumor.KeyReport:
-    match request.action:
-        case KeyAction.LIST:
-            return await keys.list()
-        case KeyAction.INSTALL:
-            return await keys.install(request.key)
-        case KeyAction.USE:
-            return await keys.use(request.key)
-        case KeyAction.REMOVE:
-            return await keys.remove(request.key)
-        case KeyAction.ROTATE:
-            return await keys.rotate(request.key)
-        case _:
-            assert_never(request.action)
 
 
 async def _check_reach(gossip: rumor.Agent, request: ChangeKeys, ask: Ask | None) -> None:

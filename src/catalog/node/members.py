@@ -76,17 +76,17 @@ class KnownAgents:
         if self._members is self._gossip.members:
             return
         self._members = self._gossip.members
-        known, strange = {}, {}
+        known, invalid = {}, {}
         for name, member in sorted(self._members.items()):
             try:
                 metadata = AgentMetadata.from_meta(member.meta)
             except ProtocolError as error:
                 if self._invalid.get(name) != member.incarnation:
                     log.warning("ignoring member %r: %s", name, error)
-                strange[name] = member.incarnation
+                invalid[name] = member.incarnation
                 continue
             known[name] = KnownAgent(name, member.address, MEMBER_HEALTH[member.health], metadata)
-        self._invalid = strange
+        self._invalid = invalid
         if known != self._known:
             self._known = known
             self.cluster.update(known)

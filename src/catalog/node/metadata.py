@@ -120,19 +120,11 @@ class KnownAgent:
 
     def to_view(self) -> MemberView:
         """Return the values for reconciliation; raise `ValueError` for invalid metadata."""
-        data = self.metadata
-        return MemberView(
-            self.name,
-            self.address[0],
-            data.meta,
-            self.health,
-            role=data.role,
-            datacenter=data.datacenter,
-            port=self.address[1],
-            node_id=data.node_id,
-            address_wan=data.wan.rpartition(":")[0].strip("[]"),
-        )
+        return MemberView(self.to_node(), self.health, self.address[1])
 
     def to_node(self) -> Node:
         """Return the node in the catalog; raise `ValueError` for invalid metadata."""
-        return self.to_view().node
+        data, host = self.metadata, self.address[0]
+        wan = data.wan.rpartition(":")[0].strip("[]")
+        tagged = {} if wan in ("", host) else {"wan": wan}
+        return Node(self.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)

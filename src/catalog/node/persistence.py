@@ -19,11 +19,12 @@ from hashlib import blake2b
 from math import inf
 from pathlib import Path
 from time import time
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from attrs import field, frozen
 
 from catalog.config.agent import AgentConfig
+from catalog.config.saved_files import read_saved
 from catalog.errors import ProtocolError, StartError
 from catalog.values.checks import Status
 from catalog.values.model import Check, Service
@@ -157,27 +158,18 @@ def open_record(config: AgentConfig) -> Record | None:
     """
     if config.data_dir is None:
         return None
-    record = Record(config.data_dir, Kept(config.name))
-    path = record.path
-    try:
-        data = path.read_bytes()
-    except FileNotFoundError:
-        return record
-    except OSError as error:
-        raise StartError(f"{path} cannot be read: {error.strerror}") from error
-    try:
-        record.kept = _unsealed(data, Kept)
-    except ProtocolError as error:
+    path = config.data_dir / REGISTRATIONS
+    remedy = (
+        "another version may have written it, and nothing was registered: restore the file, or "
+        "delete it and register this node's services again"
+    )
+    kept = read_saved(path, lambda data: _unsealed(data, Kept), remedy) or Kept(config.name)
+    if kept.node != config.name:
         raise StartError(
-            f"{path} is damaged, or another version wrote it ({error}); nothing was registered: "
-            f"restore the file, or delete it and register this node's services again"
-        ) from error
-    if record.kept.node != config.name:
-        raise StartError(
-            f"{path} belongs to agent {record.kept.node!r}, not to {config.name!r}: give each "
+            f"{path} belongs to agent {kept.node!r}, not to {config.name!r}: give each "
             f"agent its own data_dir"
         )
-    return record
+    return Record(config.data_dir, kept)
 
 
 def _sealed(body: bytes) -> bytes:
@@ -188,5 +180,4 @@ def _unsealed(data: bytes, kind: type[T]) -> T:
     body = data[len(MAGIC) + DIGEST_BYTES :]
     if data != _sealed(body):
         raise ProtocolError("the checksum is wrong")
-    found: Any = loads(body, kind)
-    return found  # type: ignore[no-any-return]
+    return loads(body, kind)

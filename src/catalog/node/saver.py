@@ -43,20 +43,15 @@ class Saver:
                 ) from error
             self._saved = version
 
-    async def _save_results(self, record: Record) -> None:
-        """Save the results of checks regularly, so that they survive a restart."""
-        while True:
-            await trio.sleep(SAVE_SECONDS)
-            local = self.local
-            results = local.results(now=trio.current_time()) if local.reported else None
-            local.reported = False
-            await trio.to_thread.run_sync(record.save_results, results)
-
     async def run(self) -> None:
         """Save the results of checks until cancelled, and once more at the end."""
+        local, record = self.local, self.record
         try:
-            if self.record is not None:
-                await self._save_results(self.record)
+            while record is not None:
+                await trio.sleep(SAVE_SECONDS)
+                results = local.results(now=trio.current_time()) if local.reported else None
+                local.reported = False
+                await trio.to_thread.run_sync(record.save_results, results)
         finally:
             if self.record is not None:
                 self.record.save_results(self.local.results(now=trio.current_time()))

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from uuid import UUID
 
 import trio
+from attrs import Factory, define
 
 import rumor
 from catalog.errors import Busy, ProtocolError, Unavailable
@@ -19,21 +20,16 @@ from rumor.core.messages import UserEvent
 log = logging.getLogger("catalog")
 
 
+@define(eq=False)
 class UserEvents:
     """The latest events."""
 
-    def __init__(
-        self,
-        gossip: rumor.Agent,
-        services: Callable[[], Mapping[str, Service]],
-        draw_id: Callable[[], UUID],
-    ) -> None:
-        self._gossip = gossip
-        self._services = services
-        self._draw_id = draw_id
-        self._events: deque[Event] = deque(maxlen=EVENTS_MAX)
-        self._index = 0
-        self._wakeup = trio.Event()
+    _gossip: rumor.Agent
+    _services: Callable[[], Mapping[str, Service]]
+    _new_id: Callable[[], UUID]
+    _events: deque[Event] = Factory(lambda: deque(maxlen=EVENTS_MAX))
+    _index: int = 0
+    _wakeup: trio.Event = Factory(trio.Event)
 
     @answers(FireEvent)
     async def fire(self, request: FireEvent) -> Event:
@@ -46,7 +42,7 @@ class UserEvents:
 
         """
         event = Event(
-            str(self._draw_id()),
+            str(self._new_id()),
             request.name,
             request.payload,
             request.node,
@@ -81,19 +77,19 @@ class UserEvents:
                 if isinstance(one, UserEvent):
                     self._take(one)
 
-    def _take(self, told: UserEvent) -> None:
+    def _take(self, received: UserEvent) -> None:
         try:
-            event = Event.from_payload(told.name, told.payload, told.clock)
+            event = Event.from_payload(received.name, received.payload, received.clock)
         except ProtocolError as error:
-            log.warning("a user event of %r is left out: %s", told.origin, error)
+            log.warning("a user event of %r is left out: %s", received.origin, error)
             return
-        if self._is_meant(event):
+        if self._is_addressed(event):
             self._events.append(event)
             self._index += 1
             self._wakeup.set()
             self._wakeup = trio.Event()
 
-    def _is_meant(self, event: Event) -> bool:
+    def _is_addressed(self, event: Event) -> bool:
         if event.node and not Pattern(event.node).found_in(self._gossip.name):
             return False
         if not event.service:

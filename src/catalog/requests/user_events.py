@@ -7,28 +7,23 @@ by their node's name or their services; the other agents forward the event witho
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
-from attrs import Attribute, field, frozen
+from attrs import field, frozen
 
 from catalog.access.needs import FILTERED, WRITE, need
 from catalog.errors import ProtocolError
 from catalog.requests.base import Answerer, Blocking, Request, request
 from catalog.requests.reads import WAIT_SECONDS_MAX
 from catalog.values.limits import check_index, check_interval, check_name, check_text, seconds
-from catalog.values.patterns import Pattern
+from catalog.values.patterns import check_pattern
 from catalog.values.wire import dumps, loads
 
 __all__ = ["EVENTS_MAX", "Event", "EventList", "Events", "FireEvent"]
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""
-
-
-def _check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
-    check_text(self, attribute, value)
-    Pattern(value)
 
 
 @frozen
@@ -77,11 +72,11 @@ class FireEvent(Request[Event]):
 
     name: str = field(validator=check_name)
     payload: bytes = b""
-    node: str = field(default="", validator=_check_pattern)
+    node: str = field(default="", validator=check_pattern)
     """A regular expression. An agent keeps the event only if its node name matches."""
-    service: str = field(default="", validator=_check_pattern)
+    service: str = field(default="", validator=check_pattern)
     """A regular expression. An agent keeps the event only if one of its service names matches."""
-    tag: str = field(default="", validator=_check_pattern)
+    tag: str = field(default="", validator=check_pattern)
     """A regular expression for a tag that such a service must have."""
 
     def __attrs_post_init__(self) -> None:

@@ -36,10 +36,9 @@ from catalog.requests import (
 )
 from catalog.server.autopilot import VOTERS_MAX, Record, Seen, Standing, Vital, decide, without
 from catalog.server.bootstrap import Founding
-from catalog.server.leader_task import GRACE_SECONDS, repeat_while_leading
+from catalog.server.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.server.replica import Replica
 from catalog.values.autopilot import Rules, RulesInForce
-from catalog.values.model import Role
 from quorum import Members
 
 log = logging.getLogger("catalog")
@@ -89,7 +88,7 @@ class Autopilot:
             Unavailable: a voter has its name.
 
         """
-        self._check_leader()
+        check_leader(self._server)
         name = request.name
         if request.digest != self._digest:
             raise ValueError(f"{name} asks for cluster {request.digest}, this is {self._digest}")
@@ -104,13 +103,13 @@ class Autopilot:
                 await self._change(without(members, name))
             members = self._members
             log.info("%s admits %s as a learner", self._server.id, name)
-            await self._change(_with_learner(members, name))
+            await self._change(Members(voters=members.voters, learners=(*members.learners, name)))
         return Admission(self._digest, self._size)
 
     @answers(RemovePeer)
     async def remove(self, request: RemovePeer) -> int:
         """Remove a server; return the index of the new configuration."""
-        self._check_leader()
+        check_leader(self._server)
         name = request.name
         async with self._turn:
             members = self._members
@@ -128,7 +127,7 @@ class Autopilot:
     @answers(TransferLeadership)
     async def transfer(self, request: TransferLeadership) -> str:
         """Transfer leadership to another voter; return its name."""
-        self._check_leader()
+        check_leader(self._server)
         successor = self.successor() if request.to is None else request.to
         if successor is None:
             raise Unavailable("no other voter is alive that could lead; leadership stays")
@@ -155,12 +154,12 @@ class Autopilot:
         """Return the live voter with the longest log, which should lead next."""
         statistics = self._server.statistics()
         voters = statistics.members.voters
-        heirs = [
+        candidates = [
             (index, name)
             for name, index in statistics.match
             if name in voters and name in self._agents.servers
         ]
-        return max(heirs)[1] if heirs else None
+        return max(candidates)[1] if candidates else None
 
     @property
     def rules(self) -> RulesInForce:
@@ -191,7 +190,7 @@ class Autopilot:
         """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
         leads = self._server.is_leader
         if request.consistency is not Consistency.STALE:
-            self._check_leader()
+            check_leader(self._server)
         self._note()
         now, statistics = trio.current_time(), self._server.statistics()
         members, record = statistics.members, self._record
@@ -318,7 +317,7 @@ class Autopilot:
         return {
             name: known
             for name, known in self._agents.known.items()
-            if known.metadata.role is Role.SERVER and known.metadata.datacenter == self._datacenter
+            if known.server and known.metadata.datacenter == self._datacenter
         }
 
     def _standing(self, name: str) -> Standing:
@@ -344,10 +343,6 @@ class Autopilot:
     def _members(self) -> Members:
         return self._server.statistics().members
 
-    def _check_leader(self) -> None:
-        if not self._server.is_leader:
-            raise quorum.NotLeader(self._server.leader)
-
     async def _change(self, members: Members) -> int:
         """Change the configuration; return the index of the new one."""
         expected = self._server.statistics().members_index
@@ -359,9 +354,5 @@ class Autopilot:
         except trio.TooSlowError:
             raise quorum.Indeterminate(
                 f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s; it may "
-                f"be yet: see who is a peer before a retry"
+                f"still take effect: list the peers before a retry"
             ) from None
-
-
-def _with_learner(members: Members, name: str) -> Members:
-    return Members(voters=members.voters, learners=(*members.learners, name))

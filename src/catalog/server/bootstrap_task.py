@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 import trio
-from attrs import evolve
+from attrs import Factory, define, evolve
 
 import rumor
 from catalog.config.agent import AgentConfig, format_address
@@ -39,25 +39,18 @@ LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
 
 
+@define(eq=False)
 class Bootstrap:
     """Bootstraps a cluster or joins one."""
 
-    def __init__(
-        self,
-        config: AgentConfig,
-        home: DataDirectory,
-        gossip: rumor.Agent,
-        agents: KnownAgents,
-        connections: Connections,
-    ) -> None:
-        self._config = config
-        self._home = home
-        self._gossip = gossip
-        self._agents = agents
-        self._connections = connections
-        self._refusal = ""
-        """Why the last request to join failed."""
-        self._logged: deque[str] = deque(maxlen=LOGGED_MAX)
+    _config: AgentConfig
+    _home: DataDirectory
+    _gossip: rumor.Agent
+    _agents: KnownAgents
+    _connections: Connections
+    _refusal: str = ""
+    """Why the last request to join failed."""
+    _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
 
     async def run(self, waiting: Callable[[str], None]) -> Founding:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""

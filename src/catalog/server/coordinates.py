@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-import quorum
 from catalog.errors import Busy
 from catalog.requests import UpdateCoordinate, answers
+from catalog.server.leader_task import check_leader
 from catalog.values.commands import COORDINATES_MAX, SetCoordinates
 from catalog.values.model import Coordinate
 from catalog.values.wire import encode
@@ -39,8 +39,7 @@ class CoordinateBatches:
     async def update(self, request: UpdateCoordinate) -> None:
         """Write a coordinate with the next batch; it is lost if the leader stops before that."""
         coordinate = request.coordinate
-        if not self._server.is_leader:
-            raise quorum.NotLeader(self._server.leader)
+        check_leader(self._server)
         if len(self._waiting) >= WAITING_MAX and coordinate.node not in self._waiting:
             raise Busy(f"the coordinates of {WAITING_MAX} nodes wait to be written")
         self._waiting[coordinate.node] = coordinate

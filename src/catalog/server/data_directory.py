@@ -25,7 +25,8 @@ import trio
 from attrs import define
 
 from catalog.config.agent import AgentConfig
-from catalog.errors import ProtocolError, StartError
+from catalog.config.saved_files import read_saved
+from catalog.errors import StartError
 from catalog.node.metadata import AgentMetadata
 from catalog.server.bootstrap import Founder, Founding
 from catalog.values.model import Role
@@ -123,23 +124,12 @@ def metadata_of(config: AgentConfig, home: DataDirectory) -> AgentMetadata:
 
 
 def _read(directory: Path, config: AgentConfig) -> Founding | None:
-    path = directory / RECORD
-    try:
-        founding = Founding.from_bytes(path.read_bytes())
-    except FileNotFoundError:
+    remedy = "nothing was touched: restore it, or start with an empty directory under a new name"
+    founding = read_saved(directory / RECORD, Founding.from_bytes, remedy)
+    if founding is None:
         if (directory / "raft").exists():
-            raise StartError(
-                f"data_dir {directory} has a log, but {RECORD} is missing; nothing was touched: "
-                f"restore that file, or start with an empty directory under a new name"
-            ) from None
+            raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {remedy}")
         return None
-    except OSError as error:
-        raise StartError(f"{path} cannot be read: {error.strerror}") from error
-    except ProtocolError as error:
-        raise StartError(
-            f"{path} is damaged ({error}); nothing was touched: restore the file, or start with an "
-            f"empty directory under a new name"
-        ) from error
     if (founding.me.name, founding.cluster) != (config.name, config.cluster):
         raise StartError(
             f"data_dir {directory} belongs to server {founding.me.name!r} of cluster "

@@ -10,9 +10,8 @@ from typing import Final
 
 import trio
 
-import quorum
 from catalog.requests import RenewSession, answers
-from catalog.server.leader_task import repeat_while_leading
+from catalog.server.leader_task import check_leader, repeat_while_leading
 from catalog.server.leases import SessionClock
 from catalog.server.replica import Replica
 from catalog.values.commands import DestroySession, batches
@@ -50,9 +49,7 @@ class Expiry:
     async def renew(self, request: RenewSession) -> Session | None:
         """Keep a session alive for another TTL; `None`: it is unknown or has expired."""
         session_id = request.session
-        server = self._replica.server
-        if not server.is_leader:
-            raise quorum.NotLeader(server.leader)
+        check_leader(self._replica.server)
         await self._begin()
         await self._replica.barrier()  # the session may be new
         session = self._replica.registry.session(session_id)

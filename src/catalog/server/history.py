@@ -11,7 +11,6 @@ from typing import Any, Final, TypeAlias
 import trio
 from attrs import define
 
-import quorum
 from catalog.requests import (
     History,
     InstancesAt,
@@ -23,7 +22,7 @@ from catalog.requests import (
     answers,
 )
 from catalog.server.expiry import Expiry
-from catalog.server.leader_task import repeat_while_leading
+from catalog.server.leader_task import check_leader, repeat_while_leading
 from catalog.server.replica import Replica
 from catalog.values.history import (
     HistoryEvent,
@@ -159,6 +158,5 @@ class HistoryServer:
         return tuple(sorted(found, key=lambda one: one.key))
 
     async def _lead(self) -> None:
-        if not self._replica.server.is_leader:
-            raise quorum.NotLeader(self._replica.server.leader)
+        check_leader(self._replica.server)
         await self._replica.barrier()

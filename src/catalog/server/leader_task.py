@@ -11,13 +11,19 @@ from typing import Final
 import trio
 
 from catalog.errors import CatalogError
-from quorum import Announce, QuorumError, Server, Stopped
+from quorum import Announce, NotLeader, QuorumError, Server, Stopped
 
 log = logging.getLogger("catalog")
 
 RETRY_SECONDS: Final = 0.5
 GRACE_SECONDS: Final = 60.0
 """For this time after its start an agent does not conclude from gossip that a node is gone."""
+
+
+def check_leader(server: Server) -> None:
+    """Raise `NotLeader` unless this server leads; the request is then forwarded."""
+    if not server.is_leader:
+        raise NotLeader(server.leader)
 
 
 async def repeat_while_leading(

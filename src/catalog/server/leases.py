@@ -18,12 +18,12 @@ committed.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from heapq import heappop, heappush, heapreplace
 from math import inf
 from typing import Final
 
 from attrs import Factory, define
 
+from catalog.node.deadlines import Deadlines
 from catalog.values.keys import Session
 
 GRACE_FACTOR: Final = 2.0
@@ -38,15 +38,15 @@ class SessionClock:
 
     _ttls: dict[str, float] = Factory(dict)
     _deadlines: dict[str, float] = Factory(dict)
-    _heap: list[tuple[float, str]] = Factory(list)
-    """One entry for each session, the earliest first; its deadline may be later by now."""
+    _queue: Deadlines = Factory(
+        lambda self: Deadlines(lambda session: self._deadlines.get(session, inf)), takes_self=True
+    )
     _expired: dict[str, None] = Factory(dict)
 
     @property
     def deadline(self) -> float:
         """The time for the next call of `expired`, in seconds; `inf`: none is needed."""
-        self._tidy()
-        return self._heap[0][0] if self._heap else inf
+        return self._queue.next
 
     def follow(self, sessions: Iterable[Session], *, now: float) -> None:
         """Take in the existing sessions: leases of new ones start, those of removed ones end."""
@@ -57,7 +57,7 @@ class SessionClock:
         for new in [known for known in ttls if known not in self._ttls]:
             self._ttls[new] = ttls[new]
             self._deadlines[new] = now + GRACE_FACTOR * ttls[new]
-            heappush(self._heap, (self._deadlines[new], new))
+            self._queue.add(new)
 
     def renew(self, id: str, *, now: float) -> bool:
         """Restart the lease of a session; return false if it is unknown or has expired.
@@ -75,24 +75,9 @@ class SessionClock:
 
     def expired(self, *, now: float) -> tuple[str, ...]:
         """Return the sessions to destroy now, in the order in which they expired."""
-        found = []
-        self._tidy()
-        while self._heap and self._heap[0][0] <= now:
-            session = self._heap[0][1]
-            found.append(session)
+        found = self._queue.due(now=now)
+        for session in found:
             self._expired[session] = None
             self._deadlines[session] = now + RETRY_SECONDS
-            self._tidy()
+            self._queue.add(session)
         return tuple(found)
-
-    def _tidy(self) -> None:
-        """Correct the first entry of the heap until its deadline is the present one."""
-        while self._heap:
-            noted, session = self._heap[0]
-            deadline = self._deadlines.get(session)
-            if deadline is None:
-                heappop(self._heap)
-            elif deadline > noted:
-                heapreplace(self._heap, (deadline, session))
-            else:
-                return

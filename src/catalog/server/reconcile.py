@@ -19,8 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, assert_never
 
-from attrs import evolve, field, frozen
-from attrs.validators import instance_of
+from attrs import evolve, frozen
 
 from catalog.requests import MemberHealth
 from catalog.state.registry import Registry
@@ -31,7 +30,6 @@ from catalog.values.commands import (
     RegisterService,
     SetNodeHealth,
 )
-from catalog.values.limits import check_meta, check_name, check_optional_name, sealed
 from catalog.values.model import GOSSIP_CHECK, CheckState, Node, NodeView, Role, Service, Status
 
 ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
@@ -44,45 +42,18 @@ SERVERS: Final = "consul"
 
 @frozen
 class MemberView:
-    """A member of the gossip pool, for reconciliation.
+    """A member of the gossip pool, for reconciliation."""
 
-    The constructor validates the member's metadata, as that of `Node` does. Skip and log a member
-    that it refuses.
-    """
-
-    name: str = field(validator=check_name)
-    address: str = field(validator=check_name)
-    meta: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
-    health: MemberHealth = field(default=MemberHealth.ALIVE, validator=instance_of(MemberHealth))
-    role: Role = field(default=Role.CLIENT, kw_only=True)
-    datacenter: str = field(default="dc1", kw_only=True)
-    port: int = field(default=0, kw_only=True)
+    node: Node
+    """The node that the catalog should have."""
+    health: MemberHealth = MemberHealth.ALIVE
+    port: int = 0
     """The port at which other agents reach it."""
-    node_id: str = field(default="", kw_only=True, validator=check_optional_name)
-    """The UUID of its node."""
-    address_wan: str = field(default="", kw_only=True, validator=check_optional_name)
-    """Its address for other data centres; empty if it has none."""
-
-    @property
-    def node(self) -> Node:
-        """The node that the catalog should have."""
-        differs = self.address_wan not in ("", self.address)
-        return Node(
-            self.name,
-            self.address,
-            self.meta,
-            self.role,
-            self.datacenter,
-            self.node_id,
-            {"wan": self.address_wan} if differs else {},
-        )
 
     @property
     def service(self) -> Service | None:
         """The service that the catalog should have for a server; `None` for a client."""
-        return Service(SERVERS, port=self.port) if self.role is Role.SERVER else None
+        return Service(SERVERS, port=self.port) if self.node.role is Role.SERVER else None
 
 
 def reconcile(
@@ -116,18 +87,16 @@ def _reconcile_member(member: MemberView, view: NodeView | None) -> Iterator[Ope
             if view is None or view.node != member.node:
                 yield RegisterNode(member.node)
             if view is None or view.health != ALIVE:
-                yield SetNodeHealth(member.name, ALIVE.status, ALIVE.output)
+                yield SetNodeHealth(member.node.name, ALIVE.status, ALIVE.output)
             service = member.service
             there = () if view is None else (one.service for one in view.instances)
             if service is not None and service not in there:
-                yield RegisterService(member.name, service)
+                yield RegisterService(member.node.name, service)
         case MemberHealth.FAILED:
-            if (
-                view is not None and view.health != FAILED
-            ):  # a failed node that is unknown here is not registered
-                yield SetNodeHealth(member.name, FAILED.status, FAILED.output)
+            if view is not None and view.health != FAILED:  # an unknown node stays unregistered
+                yield SetNodeHealth(member.node.name, FAILED.status, FAILED.output)
         case MemberHealth.LEFT:
             if view is not None:
-                yield DeregisterNode(member.name)
+                yield DeregisterNode(member.node.name)
         case _:
             assert_never(member.health)

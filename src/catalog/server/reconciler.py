@@ -9,6 +9,7 @@ import logging
 from collections.abc import Sequence
 
 import trio
+from attrs import Factory, define
 
 from catalog.node.members import KnownAgents
 from catalog.server.leader_task import GRACE_SECONDS, repeat_while_leading
@@ -21,25 +22,18 @@ from catalog.values.wire import encode
 log = logging.getLogger("catalog")
 
 
+@define(eq=False)
 class Reconciler:
     """Makes the catalog agree with gossip while this server leads."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        agents: KnownAgents,
-        *,
-        interval: float,
-        guard: Guard | None = None,
-    ) -> None:
-        self._replica = replica
-        self._agents = agents
-        self._interval = interval
-        self._begun = trio.current_time()
-        self._guard = guard
-        """The protection against mass eviction, if it is enabled."""
-        self._term = 0
-        """The term in which the guard was created."""
+    _replica: Replica
+    _agents: KnownAgents
+    _interval: float
+    _guard: Guard | None = None
+    """The protection against mass eviction, if it is enabled."""
+    _begun: float = Factory(trio.current_time)
+    _term: int = 0
+    """The term in which the guard was created."""
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
@@ -52,14 +46,19 @@ class Reconciler:
         server = self._replica.server
         members = self._members()
         operations = reconcile(self._replica.registry, members, leader=server.id)
-        for command in batches(self._guarded(self._without_early_removals(operations), members)):
+        if trio.current_time() - self._begun < GRACE_SECONDS:  # gossip may not know all nodes yet
+            known = self._agents.known
+            operations = tuple(
+                one for one in operations if type(one) is not DeregisterNode or one.node in known
+            )
+        for command in batches(self._guarded(operations, members)):
             applied = await server.propose(encode(command))
             if not applied.ok:
                 log.info("reconciliation: %s", applied.detail)
         return self._interval
 
     def _guarded(
-        self, operations: list[Operation], members: dict[str, MemberView]
+        self, operations: Sequence[Operation], members: dict[str, MemberView]
     ) -> Sequence[Operation]:
         """Replace evictions if too many nodes failed at once."""
         if self._guard is None:
@@ -86,14 +85,3 @@ class Reconciler:
             except (TypeError, ValueError) as error:
                 log.warning("ignoring member %r: its metadata is invalid: %s", name, error)
         return members
-
-    def _without_early_removals(self, operations: tuple[Operation, ...]) -> list[Operation]:
-        """Leave out the removal of nodes that gossip may not know yet."""
-        if trio.current_time() - self._begun >= GRACE_SECONDS:
-            return list(operations)
-        known = self._agents.known
-        return [
-            operation
-            for operation in operations
-            if not isinstance(operation, DeregisterNode) or operation.node in known
-        ]

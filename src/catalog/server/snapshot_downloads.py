@@ -30,7 +30,7 @@ KEPT_SECONDS: Final = 60.0
 
 
 @define
-class Held:
+class Download:
     """A snapshot, and the time of the last read."""
 
     data: bytes
@@ -43,7 +43,7 @@ class SnapshotDownloads:
 
     _server: str
     """The name of this server."""
-    _held: dict[str, Held] = field(factory=dict)
+    _held: dict[str, Download] = field(factory=dict)
 
     def check_room(self) -> None:
         """Raise `Busy` unless there is room for one more."""
@@ -60,7 +60,7 @@ class SnapshotDownloads:
         """Keep a snapshot for download."""
         self.check_room()
         token = f"{self._server}/{secrets.token_hex(8)}"
-        self._held[token] = Held(data)
+        self._held[token] = Download(data)
         return SnapshotMark(token, index, len(data), sha256(data).digest())
 
     def read(self, token: str, offset: int) -> bytes:
@@ -90,24 +90,24 @@ class Snapshots:
     """Answers the requests about snapshots."""
 
     _replica: Replica
-    _shelf: SnapshotDownloads = field(
+    _downloads: SnapshotDownloads = field(
         default=Factory(lambda self: SnapshotDownloads(self._replica.server.id), takes_self=True)
     )
 
     @answers(OpenSnapshot)
     async def open(self, _request: OpenSnapshot) -> SnapshotMark:
         """Take a snapshot that contains every write acknowledged before."""
-        self._shelf.check_room()
+        self._downloads.check_room()
         await self._replica.barrier()
         registry = self._replica.registry
         applied, chunks = registry.applied, registry.snapshot()
         data = await trio.to_thread.run_sync(b"".join, chunks)
-        return self._shelf.put(data, applied)
+        return self._downloads.put(data, applied)
 
     @answers(ReadSnapshot)
     async def read(self, request: ReadSnapshot) -> bytes:
         """Return a chunk of a snapshot."""
-        return self._shelf.read(request.token, request.offset)
+        return self._downloads.read(request.token, request.offset)
 
     @answers(RestoreChunk)
     async def restore(self, request: RestoreChunk) -> Applied:

@@ -12,8 +12,18 @@ from catalog.state.refusals import conflict, unknown_check, unknown_node, unknow
 from catalog.state.tables import Tables
 from catalog.values.commands import (
     Acquire,
+    ExpectAbsent,
+    Expectation,
+    ExpectHolder,
+    ExpectIndex,
     Operation,
     PutKey,
+    ReadCheck,
+    Reading,
+    ReadKey,
+    ReadNode,
+    ReadService,
+    ReadTree,
     RegisterCheck,
     RegisterNode,
     RegisterService,
@@ -22,18 +32,6 @@ from catalog.values.commands import (
 )
 from catalog.values.model import KeyValue
 from catalog.values.results import Applied, Reason, Refusal, Value
-from catalog.values.transactions import (
-    ExpectAbsent,
-    Expectation,
-    ExpectHolder,
-    ExpectIndex,
-    ReadCheck,
-    Reading,
-    ReadKey,
-    ReadNode,
-    ReadService,
-    ReadTree,
-)
 from catalog.values.unchecked import replaced
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change

@@ -140,11 +140,7 @@ BUILT_IN: Final = {policy.id: policy for policy in (MANAGEMENT, READ_ONLY)}
 """Policies that always exist; only their names and descriptions can be changed."""
 
 
-def _identities(value: Any) -> tuple[Identity, ...]:
-    return tuple(dict.fromkeys(value))
-
-
-def _links(value: Any) -> tuple[str, ...]:
+def _unique(value: Any) -> tuple[Any, ...]:
     return tuple(dict.fromkeys(strings(value)))
 
 
@@ -155,9 +151,9 @@ class Role:
     id: str = field(validator=_check_id)
     name: str = field(validator=_check_policy_name)
     description: str = field(default="", converter=clip, validator=check_text)
-    policies: tuple[str, ...] = field(default=(), converter=_links, validator=check_names)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
     """IDs. A command may have names in their place."""
-    identities: tuple[Identity, ...] = field(default=(), converter=_identities)
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
     create_index: int = 0
     modify_index: int = 0
 
@@ -170,11 +166,11 @@ class Token:
     """Identifies the token in lists, logs and errors. It gives no access."""
     secret: str = field(repr=False, validator=_check_secret)
     description: str = field(default="", converter=clip, validator=check_text)
-    policies: tuple[str, ...] = field(default=(), converter=_links, validator=check_names)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
     """See `Role.policies`."""
-    roles: tuple[str, ...] = field(default=(), converter=_links, validator=check_names)
+    roles: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
     """IDs, like `policies`."""
-    identities: tuple[Identity, ...] = field(default=(), converter=_identities)
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
     local: bool = field(default=False, validator=instance_of(bool))
     """True if the token is only valid in the data centre that stores it."""
     expires: float | None = None

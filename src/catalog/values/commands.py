@@ -9,7 +9,7 @@ not exist, or `None` to skip the comparison.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, TypeAlias
 
 from attrs import Attribute, field, fields, frozen
@@ -17,6 +17,7 @@ from attrs.validators import instance_of
 
 from catalog.values.autopilot import Rules
 from catalog.values.limits import (
+    Validator,
     check_extensions,
     check_flags,
     check_index,
@@ -29,63 +30,7 @@ from catalog.values.limits import (
 )
 from catalog.values.model import RAFT, CheckState, Coordinate, Node, Service, Session, Status
 from catalog.values.prepared_queries import PreparedQuery
-from catalog.values.results import Applied, Reason, Refusal, Value
-from catalog.values.transactions import (
-    ExpectAbsent,
-    Expectation,
-    ExpectHolder,
-    ExpectIndex,
-    ReadCheck,
-    Reading,
-    ReadKey,
-    ReadNode,
-    ReadService,
-    ReadTree,
-)
 from catalog.values.unchecked import replaced
-
-__all__ = [
-    "BATCH_COMMANDS_MAX",
-    "Acquire",
-    "Applied",
-    "Batch",
-    "Command",
-    "CreateSession",
-    "DeleteKey",
-    "DeleteQuery",
-    "DeregisterCheck",
-    "DeregisterNode",
-    "DeregisterService",
-    "DestroySession",
-    "ExpectAbsent",
-    "ExpectHolder",
-    "ExpectIndex",
-    "Expectation",
-    "KeyOperation",
-    "Operation",
-    "PutKey",
-    "ReadCheck",
-    "ReadKey",
-    "ReadNode",
-    "ReadService",
-    "ReadTree",
-    "Reading",
-    "Reason",
-    "Refusal",
-    "RegisterCheck",
-    "RegisterNode",
-    "RegisterService",
-    "Release",
-    "SetCheck",
-    "SetCoordinates",
-    "SetNodeHealth",
-    "SetQuery",
-    "SetRules",
-    "Step",
-    "Transaction",
-    "Value",
-    "batches",
-]
 
 BATCH_COMMANDS_MAX = 128
 """The number of commands in a batch, or steps in a transaction; as in Consul."""
@@ -155,7 +100,7 @@ def _check_state(self: object, attribute: Attribute[Any], value: Any) -> None:
         validator(value, getattr(fields(CheckState), name), getattr(value, name))
 
 
-STATE_VALIDATORS: dict[str, Callable[[Any, Attribute[Any], Any], Any]] = {
+STATE_VALIDATORS: dict[str, Validator] = {
     "id": check_name,
     "status": instance_of(Status),
     "output": check_text,
@@ -286,16 +231,21 @@ class DeleteQuery:
     query: str = field(validator=check_name)
 
 
-def _check_coordinates(_self: object, _attribute: Attribute[Any], value: tuple[Any, ...]) -> None:
-    if not 0 < len(value) <= COORDINATES_MAX:
-        raise ValueError(f"SetCoordinates takes 1 to {COORDINATES_MAX}, not {len(value)}")
-    for one in value:
-        if not isinstance(one, Coordinate):
-            raise TypeError(f"expected coordinates, not {one!r}")
-
-
-def _coordinates(value: Iterable[Coordinate]) -> tuple[Coordinate, ...]:
+def _tuple(value: Iterable[Any]) -> tuple[Any, ...]:
     return tuple(value)
+
+
+def _check_parts(whole: str, parts: str, kind: Any, most: int = BATCH_COMMANDS_MAX) -> Validator:
+    """Return a validator for the number and the type of a command's parts."""
+
+    def check(_self: object, _attribute: object, value: tuple[object, ...]) -> None:
+        if not 0 < len(value) <= most:
+            raise ValueError(f"{whole} has 1 to {most} {parts}, not {len(value)}")
+        for one in value:
+            if not isinstance(one, kind):
+                raise TypeError(f"{whole} cannot contain {one!r}, only {parts}")
+
+    return check
 
 
 @frozen
@@ -303,7 +253,8 @@ class SetCoordinates:
     """Store the network coordinates of nodes; unknown nodes are left out."""
 
     coordinates: tuple[Coordinate, ...] = field(
-        converter=_coordinates, validator=_check_coordinates
+        converter=_tuple,
+        validator=_check_parts("a command", "coordinates", Coordinate, COORDINATES_MAX),
     )
 
 
@@ -340,20 +291,6 @@ Operation: TypeAlias = (
 )
 
 
-def _tuple(value: Iterable[Any]) -> tuple[Any, ...]:
-    return tuple(value)
-
-
-def _check_commands(_self: object, _attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    if not 0 < len(value) <= BATCH_COMMANDS_MAX:
-        raise ValueError(
-            f"a batch has 1 to {BATCH_COMMANDS_MAX} commands, not {len(value)}; see `batches`"
-        )
-    for command in value:
-        if not isinstance(command, Operation):
-            raise TypeError(f"a batch contains commands other than batches, not {command!r}")
-
-
 @frozen
 class Batch:
     """Several independent commands in one entry; readers see the effect of none of them, or of all.
@@ -362,25 +299,92 @@ class Batch:
     depend on each other.
     """
 
-    commands: tuple[Operation, ...] = field(converter=_tuple, validator=_check_commands)
+    commands: tuple[Operation, ...] = field(
+        converter=_tuple,
+        validator=_check_parts("a batch", "commands other than batches", Operation),
+    )
 
 
+# The following steps of transactions change nothing. A transaction is undone if an expectation
+# fails, or if a step reads something that does not exist.
+
+
+@frozen
+class ReadKey:
+    """Read a key with its value."""
+
+    key: str = field(validator=check_key)
+    required: bool = True
+    """False if the transaction may go on without the key."""
+
+
+@frozen
+class ReadTree:
+    """Read all keys under a prefix, with their values."""
+
+    prefix: str = field(default="", validator=check_text)
+
+
+@frozen
+class ReadNode:
+    """Read a node, without its instances."""
+
+    node: str = field(validator=check_name)
+
+
+@frozen
+class ReadService:
+    """Read an instance."""
+
+    node: str = field(validator=check_name)
+    service_id: str = field(validator=check_name)
+
+
+@frozen
+class ReadCheck:
+    """Read a check."""
+
+    node: str = field(validator=check_name)
+    check_id: str = field(validator=check_name)
+
+
+Reading: TypeAlias = ReadKey | ReadTree | ReadNode | ReadService | ReadCheck
+
+
+@frozen
+class ExpectIndex:
+    """Expect that a key was last changed at this index."""
+
+    key: str = field(validator=check_key)
+    index: int
+
+
+@frozen
+class ExpectHolder:
+    """Expect that this session holds a key."""
+
+    key: str = field(validator=check_key)
+    session: str = field(validator=check_name)
+
+
+@frozen
+class ExpectAbsent:
+    """Expect that a key does not exist."""
+
+    key: str = field(validator=check_key)
+
+
+Expectation: TypeAlias = ExpectIndex | ExpectHolder | ExpectAbsent
 Step: TypeAlias = Operation | Reading | Expectation
-
-
-def _check_steps(_self: object, _attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    if not 0 < len(value) <= BATCH_COMMANDS_MAX:
-        raise ValueError(f"a transaction has 1 to {BATCH_COMMANDS_MAX} steps, not {len(value)}")
-    for step in value:
-        if not isinstance(step, Step):
-            raise TypeError(f"a transaction cannot contain {step!r}")
 
 
 @frozen
 class Transaction:
     """Steps that are carried out in order, or not at all; each sees the effects of earlier ones."""
 
-    steps: tuple[Step, ...] = field(converter=_tuple, validator=_check_steps)
+    steps: tuple[Step, ...] = field(
+        converter=_tuple, validator=_check_parts("a transaction", "steps", Step)
+    )
 
     @property
     def reads_only(self) -> bool:

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
-from typing import Any
+from typing import Any, TypeAlias
 
 from attrs import Attribute
 
@@ -50,39 +50,34 @@ LABEL = re.compile(r"[A-Za-z0-9_-]{1,63}")
 SURROGATES = re.compile("[\ud800-\udfff]")
 WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - refused below, not bound
 
+Validator: TypeAlias = Callable[[Any, "Attribute[Any]", Any], None]
+
 
 def is_host_name(name: str) -> bool:
     """Return whether all resolvers can look up a name; registered names may have any text."""
     return all(map(LABEL.fullmatch, name.split(".")))
 
 
-def check_name(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse an empty or very long name, and control characters.
+def _line(chars_max: int) -> Validator:
+    """Return a validator that refuses empty or longer texts, and control characters."""
 
-    Names may contain spaces and other characters that DNS cannot represent: such names are found
-    by all other means.
-    """
-    _check_line(self, attribute, value, chars_max=NAME_CHARS_MAX)
+    def check(self: object, attribute: Attribute[Any], value: object) -> None:
+        if not isinstance(value, str):
+            raise TypeError(f"{_where(self, attribute)} must be a str, not {value!r}")
+        if not 0 < len(value) <= chars_max or (not value.isprintable() and CONTROL.search(value)):
+            raise ValueError(
+                f"{_where(self, attribute)} must have 1 to {chars_max} characters and no control "
+                f"characters, not {value[:300]!r}"
+            )
 
-
-def check_service_id(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse an ID from which no valid check IDs can be derived."""
-    _check_line(self, attribute, value, chars_max=SERVICE_ID_CHARS_MAX)
-
-
-def check_url(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse an empty or very long URL, and control characters."""
-    _check_line(self, attribute, value, chars_max=URL_CHARS_MAX)
+    return check
 
 
-def _check_line(self: object, attribute: Attribute[Any], value: object, *, chars_max: int) -> None:
-    if not isinstance(value, str):
-        raise TypeError(f"{_where(self, attribute)} must be a str, not {value!r}")
-    if not 0 < len(value) <= chars_max or not (value.isprintable() or not CONTROL.search(value)):
-        raise ValueError(
-            f"{_where(self, attribute)} must have 1 to {chars_max} characters and no control "
-            f"characters, not {value[:300]!r}"
-        )
+check_name = _line(NAME_CHARS_MAX)
+"""Names may contain spaces and other characters that DNS cannot represent: such names are found by
+all other means."""
+check_service_id = _line(SERVICE_ID_CHARS_MAX)
+check_url = _line(URL_CHARS_MAX)
 
 
 def check_optional_name(self: object, attribute: Attribute[Any], value: object) -> None:
@@ -109,55 +104,42 @@ def check_port(self: object, attribute: Attribute[Any], value: object) -> None:
         raise ValueError(f"{_where(self, attribute)} must be 0 (none) to 65535, not {value}")
 
 
-def check_interval(self: object, attribute: Attribute[Any], value: float | None) -> None:
-    """Refuse durations outside of the limits; `None` is accepted."""
-    if value is not None and not INTERVAL_SECONDS_MIN <= value <= DURATION_SECONDS_MAX:
-        raise ValueError(
-            f"{_where(self, attribute)} must be {INTERVAL_SECONDS_MIN} seconds to 366 days, "
-            f"not {value} s"
-        )
+def _integer(least: int, most: float, allowed: str) -> Validator:
+    """Return a validator for a range of integers; it accepts `None` if that is the default."""
+
+    def check(self: object, attribute: Attribute[Any], value: object) -> None:
+        if value is None and attribute.default is None:
+            return
+        if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
+            raise ValueError(f"{_where(self, attribute)} must be {allowed}, not {value!r}")
+
+    return check
 
 
-def check_ttl(self: object, attribute: Attribute[Any], value: float | None) -> None:
-    """Refuse a session's TTL outside of the limits; `None` means that it does not expire."""
-    check_interval(self, attribute, value)
-    if value is not None and value > SESSION_SECONDS_MAX:
-        raise ValueError(
-            f"{_where(self, attribute)} must be at most {SESSION_SECONDS_MAX:g} seconds, a day, "
-            f"not {value} s"
-        )
+check_count = _integer(0, math.inf, "a count")
+check_index = _integer(0, math.inf, "None (always), 0 (if absent) or an index")
+check_weight = _integer(0, WEIGHT_MAX, f"0 to {WEIGHT_MAX}")
+check_threshold = _integer(1, 1000, "a count of 1 to 1000")
+check_flags = _integer(0, 2**64 - 1, "an unsigned 64-bit int")
 
 
-def check_lock_delay(self: object, attribute: Attribute[Any], value: float) -> None:
-    """Refuse a lock-delay outside of the limits."""
-    if not 0 <= value <= LOCK_DELAY_SECONDS_MAX:
-        raise ValueError(
-            f"{_where(self, attribute)} must be 0 to {LOCK_DELAY_SECONDS_MAX:g} seconds, "
-            f"not {value} s"
-        )
+def _duration(least: float, most: float, longest: str) -> Validator:
+    """Return a validator for a range of seconds; it accepts `None` if that is the default."""
+
+    def check(self: object, attribute: Attribute[Any], value: float | None) -> None:
+        if value is None and attribute.default is None:
+            return
+        if value is None or not least <= value <= most:
+            raise ValueError(
+                f"{_where(self, attribute)} must be {least} seconds to {longest}, not {value} s"
+            )
+
+    return check
 
 
-def check_weight(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse weights that do not fit into an SRV record."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= WEIGHT_MAX:
-        raise ValueError(f"{_where(self, attribute)} must be 0 to {WEIGHT_MAX}, not {value!r}")
-
-
-def check_index(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse invalid indexes; `None` is accepted."""
-    if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 0):
-        raise ValueError(
-            f"{_where(self, attribute)} must be None (always), 0 (if absent) or an index, "
-            f"not {value!r}"
-        )
-
-
-def check_threshold(self: object, attribute: Attribute[Any], value: object) -> None:
-    """Refuse invalid thresholds for results in a row."""
-    if value is None and attribute.default is None:
-        return
-    if isinstance(value, bool) or not isinstance(value, int) or not 1 <= value <= 1000:
-        raise ValueError(f"{_where(self, attribute)} must be a count of 1 to 1000, not {value!r}")
+check_interval = _duration(INTERVAL_SECONDS_MIN, DURATION_SECONDS_MAX, "366 days")
+check_ttl = _duration(INTERVAL_SECONDS_MIN, SESSION_SECONDS_MAX, "a day")
+check_lock_delay = _duration(0, LOCK_DELAY_SECONDS_MAX, f"{LOCK_DELAY_SECONDS_MAX:g} seconds")
 
 
 def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
@@ -168,29 +150,26 @@ def check_text(self: object, attribute: Attribute[Any], value: object) -> None:
         raise ValueError(f"{_where(self, attribute)} must be valid Unicode, not {value[:300]!r}")
 
 
-def check_names(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    """Refuse invalid names, and more than `CHECKS_MAX` of them."""
-    if len(value) > CHECKS_MAX:
-        raise ValueError(f"{_where(self, attribute)}: {len(value)} names, at most {CHECKS_MAX}")
-    for name in value:
-        check_name(self, attribute, name)
-
-
-def check_numbers(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
-    """Refuse vectors with too many dimensions, or with invalid numbers."""
-    if len(value) > COORDINATE_DIMENSIONS_MAX:
-        raise ValueError(
-            f"{_where(self, attribute)}: {len(value)} dimensions, at most "
-            f"{COORDINATE_DIMENSIONS_MAX}"
-        )
-    for number in value:
-        check_number(self, attribute, number)
-
-
 def check_number(self: object, attribute: Attribute[Any], value: object) -> None:
     """Refuse everything but finite floats."""
     if not isinstance(value, float) or not math.isfinite(value):
         raise ValueError(f"{_where(self, attribute)} must be a finite float, not {value!r}")
+
+
+def _each(validator: Validator, most: int, what: str) -> Validator:
+    """Return a validator for a limited number of values."""
+
+    def check(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
+        if len(value) > most:
+            raise ValueError(f"{_where(self, attribute)}: {len(value)} {what}, at most {most}")
+        for one in value:
+            validator(self, attribute, one)
+
+    return check
+
+
+check_names = _each(check_name, CHECKS_MAX, "names")
+check_numbers = _each(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
 
 
 def check_tags(self: object, attribute: Attribute[Any], value: tuple[object, ...]) -> None:
@@ -307,12 +286,6 @@ def check_value(_self: object, _attribute: Attribute[Any], value: object) -> Non
         raise TypeError(f"a value must be bytes, not {type(value).__name__}")
     if len(value) > VALUE_BYTES_MAX:
         raise ValueError(
-            f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; keep it in a store "
-            f"for big things and put its address here"
+            f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; store it elsewhere, "
+            f"and write its address to the key"
         )
-
-
-def check_flags(_self: object, _attribute: Attribute[Any], value: object) -> None:
-    """Refuse flags that do not fit into 64 bits."""
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value < 2**64:
-        raise ValueError(f"flags must be an unsigned 64-bit int, not {value!r}")

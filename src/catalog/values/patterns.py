@@ -10,6 +10,10 @@ from __future__ import annotations
 from functools import cache
 from typing import Any, Final
 
+from attrs import Attribute
+
+from catalog.values.limits import check_text
+
 PATTERN_CHARS_MAX: Final = 1024
 PROGRAM_BYTES_MAX: Final = 128 * 1024
 """Memory of one compiled pattern: it limits the time for compiling to a few milliseconds."""
@@ -44,6 +48,12 @@ class Pattern:
         if match is None:
             return ()
         return (match[0], *(group or "" for group in match.groups()))
+
+
+def check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
+    """Refuse a field that is not a valid pattern."""
+    check_text(self, attribute, value)
+    Pattern(value)
 
 
 @cache

@@ -12,9 +12,8 @@ Where nothing is found here, other data centres are asked if the query says so: 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
-from attrs import Attribute, field, frozen
+from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
 from catalog.values.limits import (
@@ -30,12 +29,7 @@ from catalog.values.limits import (
     strings,
 )
 from catalog.values.model import Instance
-from catalog.values.patterns import Pattern
-
-
-def _check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
-    check_text(self, attribute, value)
-    Pattern(value)
+from catalog.values.patterns import check_pattern
 
 
 @frozen
@@ -44,7 +38,7 @@ class Template:
 
     type: str = field(default="name_prefix_match", validator=check_optional_name)
     """Empty: the other fields are only stored, and the query answers to its own name."""
-    regexp: str = field(default="", validator=_check_pattern)
+    regexp: str = field(default="", validator=check_pattern)
     remove_empty_tags: bool = field(default=False, validator=instance_of(bool))
 
 

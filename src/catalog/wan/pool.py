@@ -33,13 +33,13 @@ class Pool:
         self.gossip = gossip
         self._home = datacenter
         self._view = WanView(datacenter, ())
-        self._drawn = -inf
+        self._viewed_at = -inf
 
     def view(self, *, age: float = 0.0) -> WanView:
         """Return a view of the pool that is at most `age` seconds old."""
         now = trio.current_time()
-        if now - self._drawn >= age:
-            self._view, self._drawn = WanView(self._home, self._sightings()), now
+        if now - self._viewed_at >= age:
+            self._view, self._viewed_at = WanView(self._home, self._members()), now
         return self._view
 
     @answers(Datacenters)
@@ -64,9 +64,9 @@ class Pool:
         """Join the servers of this data centre and those at `seeds`, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._bridge, agents)
-            nursery.start_soon(self._seek, seeds)
+            nursery.start_soon(self._retry_join, seeds)
 
-    def _sightings(self) -> Iterator[WanMember]:
+    def _members(self) -> Iterator[WanMember]:
         for name, member in self.gossip.members.items():
             try:
                 _, datacenter = split(name)
@@ -105,7 +105,7 @@ class Pool:
             except (Unavailable, ValueError) as error:
                 log.info("%s: %s", self.gossip.name, error)
 
-    async def _seek(self, seeds: Sequence[str]) -> None:
+    async def _retry_join(self, seeds: Sequence[str]) -> None:
         """Join the servers at these addresses until one of another data centre has answered.
 
         The gossip agent keeps the addresses, resolves them again and tries those that are missing.

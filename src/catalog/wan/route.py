@@ -13,6 +13,8 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final
 
+from attrs import Factory, define
+
 from catalog.config.agent import Address
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
 from catalog.node.metadata import KnownAgent
@@ -27,23 +29,16 @@ LOOK_SECONDS: Final = 0.5
 """The longest age of the view of the other data centres by which a request is sent."""
 
 
+@define(eq=False)
 class DirectWanRoute:
     """The route of a server in the WAN gossip pool: it reaches the servers there by itself."""
 
-    def __init__(
-        self,
-        pool: Pool,
-        connections: Connections,
-        *,
-        hold: float,
-        random: Random,
-    ) -> None:
-        self._pool = pool
-        self._connections = connections
-        self._hold = hold
-        self._random = random
-        self._forwarders: dict[str, Forwarder] = {}
-        """By data centre."""
+    _pool: Pool
+    _connections: Connections
+    _hold: float
+    _random: Random
+    _forwarders: dict[str, Forwarder] = Factory(dict)
+    """By data centre."""
 
     async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """See `Route.ask`."""

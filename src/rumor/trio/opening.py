@@ -23,7 +23,7 @@ from rumor.seeds import Seed
 from rumor.snapshot import Snapshot, SnapshotFile
 from rumor.trio.agent import Agent
 from rumor.trio.datagrams import DatagramTransport, sealer_of
-from rumor.trio.ports import WILDCARDS, OpenPort, open_sockets
+from rumor.trio.ports import WILDCARDS, OpenPort, Port, open_sockets
 from rumor.trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor.trio.statistics import Traffic
 from rumor.trio.view import tags_of
@@ -90,9 +90,7 @@ async def open_agent(
     sealer = sealer_of(name, keyring, label)
     file = open_snapshot(snapshot, label, name, rejoin_after_leave=rejoin_after_leave)
     before = Snapshot() if file is None else file.state
-    known = dict(before.members)
-    port = await open_port(bind, listener=listener)
-    try:
+    async with _closing(await open_port(bind, listener=listener)) as port:
         address, run_id = advertise or port.address, chance.getrandbits(RUN_ID_BITS)
         swim = Swim(
             Peer(name, address, before.incarnation, meta=encoded, run_id=run_id),
@@ -106,12 +104,16 @@ async def open_agent(
             has_cluster_name=cluster is not None and cluster_is_unique,
         )
         datagrams = DatagramTransport(name, port, wire, sealer, Traffic())
-        async with _running(swim, datagrams, config, keyring, file) as (agent, nursery):
-            if known:
-                nursery.start_soon(_rejoin, agent, known)
+        async with _running(swim, datagrams, config, keyring, file) as agent:
             if seeds:
                 await _join(agent, seeds)
             yield agent
+
+
+@asynccontextmanager
+async def _closing(port: Port) -> AsyncIterator[Port]:
+    try:
+        yield port
     finally:
         port.close()
         await trio.aclose_forcefully(port.listener)
@@ -124,14 +126,18 @@ async def _running(
     config: Config,
     keyring: Keyring | None,
     file: SnapshotFile | None,
-) -> AsyncIterator[tuple[Agent, trio.Nursery]]:
+) -> AsyncIterator[Agent]:
+    """Run an agent, which contacts the members in its snapshot."""
+    known = {} if file is None else dict(file.state.members)
     snapshot = None if file is None else SnapshotWriter(file, swim, config.tombstone_time)
     try:
         async with background_tasks() as nursery:
             agent = Agent(swim, datagrams, config, nursery, keyring=keyring, snapshot=snapshot)
             nursery.start_soon(agent.run)
+            if known:
+                nursery.start_soon(_rejoin, agent, known)
             try:
-                yield agent, nursery
+                yield agent
             finally:
                 agent.close()
     finally:

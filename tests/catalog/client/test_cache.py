@@ -45,13 +45,13 @@ def test_a_new_copy_knows_nothing() -> None:
     cache = Cache("web")
 
     assert View(0, "web", ()) == cache.lookup()
-    assert inf == cache.age(now=5.0)
+    assert inf == 5.0 - cache.contact
 
 
 def test_a_view_is_what_a_lookup_gives(cache: Cache) -> None:
     """A copy answers as the registry would."""
     assert cache.lookup(healthy=False) == VIEW
-    assert cache.age(now=12.5) == 2.5
+    assert 12.5 - cache.contact == 2.5
 
 
 def test_changes_are_applied_in_order(cache: Cache) -> None:
@@ -75,7 +75,7 @@ def test_a_gap_is_refused_and_nothing_changes(cache: Cache) -> None:
         cache.apply(Delta(5, 6, "web", (Change(6, ChangeKind.REMOVED, B),)), now=11.0)
 
     assert cache.lookup(healthy=False) == VIEW
-    assert cache.age(now=11.0) == 1.0
+    assert 11.0 - cache.contact == 1.0
 
 
 def test_known_changes_are_skipped(cache: Cache) -> None:
@@ -96,7 +96,7 @@ def test_an_empty_delta_is_a_sign_of_life(cache: Cache) -> None:
     """An empty delta updates the time of last contact, and may advance the index."""
     assert not cache.apply(Delta(4, 9, "web", ()), now=20.0)
     assert cache.index == 9
-    assert cache.age(now=20.0) == 0.0
+    assert 20.0 - cache.contact == 0.0
 
 
 def test_a_newer_view_replaces_the_copy(cache: Cache) -> None:
@@ -123,7 +123,7 @@ def test_another_service_is_refused(cache: Cache) -> None:
 def test_a_reset_copy_starts_again(cache: Cache) -> None:
     """After a reset the copy accepts any view, even from a rebuilt cluster."""
     cache.reset()
-    assert inf == cache.age(now=11.0)
+    assert inf == 11.0 - cache.contact
 
     cache.apply(View(1, "web", (A,)), now=11.0)
     assert View(1, "web", (A,)) == cache.lookup()
@@ -147,7 +147,7 @@ def test_a_copy_of_a_prefix_goes_forward_only() -> None:
     expected = [KeyChange(5, "a/x", None), KeyChange(6, "a/z", entry("a/z", 6))]
     assert expected == cache.apply(update, now=2.0)
     assert [] == cache.apply(KeyDelta(7, 9, "a/", ()), now=3.0)
-    assert (9, 1.0) == (cache.index, cache.age(now=4.0))
+    assert (9, 1.0) == (cache.index, 4.0 - cache.contact)
 
     for wrong in (
         KeyDelta(10, 11, "a/", ()),

@@ -14,7 +14,6 @@ from catalog.node.local import LocalState
 from catalog.server.reconcile import ALIVE
 from catalog.state.registry import Registry
 from catalog.values.commands import (
-    Applied,
     Batch,
     DeregisterService,
     RegisterNode,
@@ -24,6 +23,7 @@ from catalog.values.commands import (
     batches,
 )
 from catalog.values.model import Node, Role, Service, Status, TtlCheck
+from catalog.values.results import Applied
 from catalog.values.wire import encode
 from quorum.core.messages import Entries
 from tests.catalog.node.comparison import difference

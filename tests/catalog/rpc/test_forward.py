@@ -20,7 +20,8 @@ from catalog.rpc.forward import (
     ServerRoute,
     shuffled,
 )
-from catalog.values.commands import Applied, PutKey
+from catalog.values.commands import PutKey
+from catalog.values.results import Applied
 
 WRITE = Write(PutKey("k", b"v"))
 READ = Get("k")

@@ -11,7 +11,7 @@ from catalog.server.protection import KEPT, Guard
 from catalog.server.reconcile import ALIVE, FAILED, MemberView, reconcile
 from catalog.state.registry import Registry
 from catalog.values.commands import RegisterService, batches
-from catalog.values.model import Service
+from catalog.values.model import Node, Service
 
 NAMES = [f"n{number}" for number in range(10)]
 
@@ -32,7 +32,7 @@ class Cluster:
     def reconcile(self, *, seconds: float = 1.0) -> int:
         """Let time pass and the leader work; return how much it wrote."""
         self.now += seconds
-        members = {name: MemberView(name, "h", {}, one) for name, one in self.health.items()}
+        members = {name: MemberView(Node(name, "h"), one) for name, one in self.health.items()}
         nodes = {view.node.name: view for view in self.registry.nodes()}
         operations = reconcile(self.registry, members, leader="leader")
         admitted = self.guard.admit(operations, nodes, members, now=self.now)

@@ -13,7 +13,6 @@ from catalog.requests import MemberHealth
 from catalog.server.reconcile import ALIVE, FAILED, MemberView, reconcile
 from catalog.state.registry import Registry
 from catalog.values.commands import (
-    Applied,
     DeregisterNode,
     DeregisterService,
     Operation,
@@ -23,12 +22,13 @@ from catalog.values.commands import (
     batches,
 )
 from catalog.values.model import Node, Role, Service, Status
+from catalog.values.results import Applied
 from catalog.values.wire import encode
 from quorum.core.messages import Entries
 
 Write = Callable[..., list[Applied]]
-LEADER = MemberView("leader", "10.0.0.1")
-MEMBER = MemberView("n1", "10.0.0.2", {"zone": "a"})
+LEADER = MemberView(Node("leader", "10.0.0.1"))
+MEMBER = MemberView(Node("n1", "10.0.0.2", {"zone": "a"}))
 PASSING = SetNodeHealth("n1", Status.PASSING, "Agent alive and reachable")
 CRITICAL = SetNodeHealth("n1", Status.CRITICAL, "Agent not live or unreachable")
 
@@ -47,7 +47,7 @@ def do(registry: Registry, *members: MemberView) -> tuple[Operation, ...]:
 
 def with_health(health: MemberHealth, member: MemberView = MEMBER) -> MemberView:
     """Return the member with another health."""
-    return MemberView(member.name, member.address, member.meta, health)
+    return MemberView(member.node, health)
 
 
 def test_a_new_member_is_registered_and_passing(registry: Registry) -> None:
@@ -64,7 +64,7 @@ def test_nothing_is_written_when_nothing_changed(settled: Registry) -> None:
 
 def test_a_changed_member_is_described_anew(settled: Registry) -> None:
     """A member with another address is registered again; its health is not rewritten."""
-    moved = MemberView("n1", "10.0.0.9")
+    moved = MemberView(Node("n1", "10.0.0.9"))
 
     assert (RegisterNode(moved.node),) == do(settled, LEADER, moved)
 
@@ -124,15 +124,15 @@ def test_the_leader_stays_whatever_gossip_says(settled: Registry) -> None:
 
 def test_a_member_that_describes_itself_badly_is_refused() -> None:
     """Each member's metadata is validated separately."""
-    with pytest.raises(ValueError, match=r"MemberView\.meta"):
-        MemberView("n1", "10.0.0.1", {"k": "x" * 1000})
+    with pytest.raises(ValueError, match=r"Node\.meta"):
+        MemberView(Node("n1", "10.0.0.1", {"k": "x" * 1000}))
 
 
 def test_a_server_is_an_instance_of_the_service_of_servers(
     registry: Registry, write: Write
 ) -> None:
     """It is written once with the server's port, and again after a move or a removal."""
-    server = MemberView("n1", "10.0.0.2", role=Role.SERVER, port=8300)
+    server = MemberView(Node("n1", "10.0.0.2", role=Role.SERVER), port=8300)
     there = RegisterService("n1", Service("consul", port=8300))
     operations = do(registry, server)
     assert (RegisterNode(server.node), PASSING, there) == operations
@@ -160,7 +160,8 @@ def test_reconciling_is_done_in_one_pass(views: list[dict[str, tuple[str, Member
     registry = Registry()
     for view in views:
         members = {
-            name: MemberView(name, address, {}, health) for name, (address, health) in view.items()
+            name: MemberView(Node(name, address), health)
+            for name, (address, health) in view.items()
         }
         known = {node.node.name for node in registry.nodes()}
         for command in batches(reconcile(registry, members, leader="leader")):

@@ -12,7 +12,7 @@ import pytest
 from catalog.errors import ProtocolError
 from catalog.state.registry import Registry
 from catalog.state.tables import Tables
-from catalog.values import checks, commands, keys, model, prepared_queries, transactions
+from catalog.values import checks, commands, keys, model, prepared_queries
 from catalog.values.commands import Batch, Command, Operation, PutKey, SetCheck, Transaction
 from catalog.values.model import Node, Service, Status, TtlCheck
 from catalog.values.results import Refusal
@@ -31,7 +31,7 @@ def refuse_everything(monkeypatch):
     """Make all validators of all values refuse everything."""
 
     def refuse_everything() -> None:
-        for module in (checks, commands, keys, model, prepared_queries, transactions):
+        for module in (checks, commands, keys, model, prepared_queries):
             for kind in vars(module).values():
                 if isinstance(kind, type) and attrs.has(kind):
                     names = kind.__init__.__globals__

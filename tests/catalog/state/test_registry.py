@@ -10,20 +10,19 @@ from catalog.errors import ProtocolError
 from catalog.requests import Services
 from catalog.state.registry import Registry
 from catalog.values.commands import (
-    Applied,
     Batch,
     DeleteKey,
     DeregisterNode,
     DeregisterService,
     Operation,
     PutKey,
-    Refusal,
     RegisterNode,
     RegisterService,
     SetCheck,
     SetNodeHealth,
 )
 from catalog.values.model import ChangeKind, Delta, Node, Service, Status, TtlCheck
+from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")

@@ -36,8 +36,12 @@ from catalog.values.commands import (
     DeregisterNode,
     DeregisterService,
     DestroySession,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
     Operation,
     PutKey,
+    ReadKey,
     RegisterCheck,
     RegisterNode,
     RegisterService,
@@ -62,7 +66,6 @@ from catalog.values.model import (
 )
 from catalog.values.prepared_queries import PreparedQuery, QueryService
 from catalog.values.results import Applied
-from catalog.values.transactions import ExpectAbsent, ExpectHolder, ExpectIndex, ReadKey
 from catalog.values.wire import decode, encode
 from quorum.core.messages import Entries
 

@@ -14,7 +14,15 @@ from catalog.values.commands import (
     DeleteKey,
     DeregisterNode,
     DestroySession,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
     PutKey,
+    ReadCheck,
+    ReadKey,
+    ReadNode,
+    ReadService,
+    ReadTree,
     RegisterCheck,
     RegisterNode,
     RegisterService,
@@ -27,16 +35,6 @@ from catalog.values.commands import (
 from catalog.values.model import CheckState, Coordinate, Node, Service, Session, Status
 from catalog.values.prepared_queries import PreparedQuery, QueryService
 from catalog.values.results import Applied, Refusal
-from catalog.values.transactions import (
-    ExpectAbsent,
-    ExpectHolder,
-    ExpectIndex,
-    ReadCheck,
-    ReadKey,
-    ReadNode,
-    ReadService,
-    ReadTree,
-)
 
 Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")

@@ -9,18 +9,17 @@ import pytest
 
 from catalog.values.commands import (
     BATCH_COMMANDS_MAX,
-    Applied,
     Batch,
     DeleteKey,
     DeregisterNode,
     PutKey,
-    Refusal,
     RegisterNode,
     RegisterService,
     SetCheck,
     batches,
 )
 from catalog.values.model import Status
+from catalog.values.results import Applied, Refusal
 
 
 @pytest.mark.parametrize(

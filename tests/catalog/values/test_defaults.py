@@ -16,7 +16,6 @@ from catalog.values import (
     model,
     prepared_queries,
     results,
-    transactions,
 )
 
 STORED = (
@@ -29,7 +28,6 @@ STORED = (
     prepared_queries,
     results,
     snapshot,
-    transactions,
 )
 
 FROZEN = """

@@ -11,8 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
-from catalog.values import commands, model, wire
-from catalog.values import transactions as steps
+from catalog.values import commands, model, results, wire
 from catalog.values.autopilot import Rules
 from catalog.values.commands import Batch, DeleteKey, PutKey, RegisterService, SetNodeHealth
 from catalog.values.model import (
@@ -118,8 +117,8 @@ operations = st.one_of(
         ),
     ),
 )
-readings = st.builds(steps.ReadKey, texts, st.booleans()) | st.builds(steps.ReadTree, texts)
-expectations = st.builds(steps.ExpectIndex, texts, indexes)
+readings = st.builds(commands.ReadKey, texts, st.booleans()) | st.builds(commands.ReadTree, texts)
+expectations = st.builds(commands.ExpectIndex, texts, indexes)
 transactions = st.builds(
     commands.Transaction,
     st.lists(operations | readings | expectations, min_size=1, max_size=3),
@@ -158,8 +157,8 @@ def test_views_round_trip(view: View) -> None:
         NodeView(NODE, None, 1, 2, (INSTANCE,)),
         Delta(1, 9, "web", (Change(9, ChangeKind.REMOVED, INSTANCE),)),
         model.KeyValue("k", b"v", 1, 2, 3),
-        commands.Applied(3, commands.Refusal.CONFLICT, "no", (commands.Applied(3),)),
-        commands.Applied(3, values=(model.KeyValue("k", b""), INSTANCE)),
+        results.Applied(3, results.Refusal.CONFLICT, "no", (results.Applied(3),)),
+        results.Applied(3, values=(model.KeyValue("k", b""), INSTANCE)),
     ],
 )
 def test_model_values_round_trip(value: object) -> None:

@@ -12,7 +12,8 @@ import trio
 from attrs import field, frozen
 
 import catalog
-from catalog.config.open_ports import dns_warnings, http_warnings
+from catalog.config.access import AccessConfig
+from catalog.config.open_ports import if_reachable
 from catalog.errors import StartError
 from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
 from catalog.interfaces.dns.settings import DnsSettings
@@ -58,10 +59,10 @@ class Interfaces:
 
     def warnings(self, config: catalog.AgentConfig) -> Iterator[str]:
         """Yield a warning for each port that other machines can use without authentication."""
-        yield from http_warnings(config.acl, self.http, tls=False)
+        yield from _http_warnings(config.acl, self.http, tls=False)
         if self.http_settings.tls_client_ca is None:
-            yield from http_warnings(config.acl, self.https, tls=True)
-        yield from dns_warnings(config.acl, self.dns, recursive=bool(self.dns_settings.recursors))
+            yield from _http_warnings(config.acl, self.https, tls=True)
+        yield from _dns_warnings(config.acl, self.dns, recursive=bool(self.dns_settings.recursors))
 
     async def start(
         self, agent: catalog.Agent, config: catalog.AgentConfig, nursery: trio.Nursery
@@ -126,3 +127,32 @@ async def _start_dns(
 
     serve = partial(serve_dns, datacenter=datacenter, settings=settings)
     await nursery.start(serve, agent.for_dns, bind)
+
+
+def _http_warnings(acl: AccessConfig, bind: str | None, *, tls: bool) -> Iterator[str]:
+    """Yield the warnings about an HTTP or HTTPS port that requires no client certificates."""
+    name = "https" if tls else "http"
+    if remedy := _to_require_tokens(acl):
+        other = "set tls_client_ca in [http_settings]" if tls else "listen on 127.0.0.1"
+        yield from if_reachable(name, bind, f"they need no token: {remedy}, or {other}")
+    elif not tls:
+        yield from if_reachable(name, bind, "their tokens are not encrypted: set https instead")
+
+
+def _dns_warnings(acl: AccessConfig, bind: str | None, *, recursive: bool) -> Iterator[str]:
+    """Yield the warnings about a DNS port. Its clients cannot present tokens of their own."""
+    if remedy := _to_require_tokens(acl):
+        risk = f"they can look up services and nodes: {remedy}, or listen on 127.0.0.1"
+        yield from if_reachable("dns", bind, risk)
+    if recursive:
+        risk = "they can use it as a resolver: remove recursors, or listen on 127.0.0.1"
+        yield from if_reachable("dns", bind, risk)
+
+
+def _to_require_tokens(acl: AccessConfig) -> str:
+    """Return the change after which each client needs a token; empty: none is needed."""
+    if not acl.enabled or acl.default_policy != "deny":
+        return 'set enabled = true and default_policy = "deny" in [acl]'
+    if acl.report_only:
+        return "set report_only = false in [acl]"
+    return "remove the token default from [acl]" if acl.default else ""
