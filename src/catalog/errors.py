@@ -49,7 +49,7 @@ class NotRegistered(CatalogError, LookupError):
     """The service or check is not registered with this agent.
 
     Nothing changed.
-    Register the service (with its checks) first; after a removal, register it anew.
+    Register the service (with its checks) first; after a removal, register it again.
     """
 
 

@@ -53,7 +53,7 @@ class Saved:
     """Version of the software that saved it."""
     image: bytes
     time: str = ""
-    """When it was saved (ISO 8601); empty for files of version 0.1.0."""
+    """The time at which it was saved (ISO 8601); empty for files of version 0.1.0."""
 
     def counts(self) -> dict[str, int]:
         """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""

@@ -31,7 +31,7 @@ class Need:
     """One permission."""
 
     resource: str
-    """As in `catalog.access.rules.Rule`."""
+    """See `catalog.access.rules.Rule`."""
     access: Access
     name: str = ""
     below: bool = False

@@ -1,4 +1,4 @@
-"""The duties of servers: tokens, policies and roles in the replicated state.
+"""Servers manage tokens, policies and roles in the replicated state.
 
 The leader creates the configured management token, and deletes tokens that have expired.
 """
@@ -137,11 +137,11 @@ class AccessServer:
         registry = self._replica.registry
         await repeat_while_leading(
             self._replica.server,
-            self._tidy,
+            self._maintain_tokens,
             wait_change=lambda: registry.wait_change(("access", "")),
         )
 
-    async def _tidy(self) -> float:
+    async def _maintain_tokens(self) -> float:
         """Do what is due; return the seconds until the next token expires."""
         await self._replica.barrier()
         table, secret = self._replica.registry.tables.access, self._config.initial_management

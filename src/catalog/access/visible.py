@@ -40,7 +40,7 @@ class Filter:
     """The agent's own node."""
     request: Request[Any]
     report_only: bool = False
-    """Only set `hidden`. Secrets are hidden all the same."""
+    """True to set `hidden` without removing values. Secrets are still removed."""
     hidden: Need | None = None
     """The first permission that was missing."""
 
@@ -67,11 +67,15 @@ class Filter:
         if value is reply.value:
             return reply
         # Anonymous callers must not learn that there is more.
-        told = not self.report_only and self.caller.token.accessor != ANONYMOUS.accessor
-        return replaced(reply, value=value, filtered=told and self.hidden is not None)
+        reported = not self.report_only and self.caller.token.accessor != ANONYMOUS.accessor
+        return replaced(reply, value=value, filtered=reported and self.hidden is not None)
 
     def _tuple(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
-        if self.caller.permissions.reads_all_instances and values and type(values[0]) in PLACED:
+        if (
+            self.caller.permissions.reads_all_instances
+            and values
+            and type(values[0]) in NODE_AND_SERVICE_TYPES
+        ):
             return values
         if self.request.NEEDS.names:
             return tuple(name for name in values if self._shows(self.request.NEEDS.names, name))
@@ -186,5 +190,5 @@ RULES: Final[Mapping[type, Callable[[Filter, Any], Any]]] = {
     ResolvedToken: Filter._resolved,  # noqa: SLF001
     Applied: Filter._applied,  # noqa: SLF001
 }
-PLACED: Final = frozenset((Instance, NodeView, NodeCheck, Coordinate, Member))
+NODE_AND_SERVICE_TYPES: Final = frozenset((Instance, NodeView, NodeCheck, Coordinate, Member))
 """Types that only need access to nodes and services."""

@@ -346,7 +346,7 @@ class Catalog(ContextManagers):
         return await self.ask(RenewSession(session)) is not None
 
     async def destroy_session(self, session: str) -> int:
-        """End a session and release its keys; an unknown session is no error."""
+        """End a session and release its keys; an unknown session is not an error."""
         return (await self._apply(DestroySession(session))).index
 
     async def sessions(

@@ -26,7 +26,7 @@ class Cache:
         self.index = 0
         """The copy has all changes up to this index; 0 before the first update."""
         self.contact = -inf
-        """When the copy was last known to be current, in seconds."""
+        """The time at which the copy was last known to be current, in seconds."""
         self._instances: dict[tuple[str, str], Instance] = {}
         self._views: dict[tuple[bool, str | None], View] = {}
         """Results of `lookup` since the last update."""
@@ -127,7 +127,7 @@ class KeyCache:
         self.index = 0
         """Ask for the updates after this one; 0: nothing is known yet."""
         self.contact = -inf
-        """When the last update came, in seconds."""
+        """The time of the last update, in seconds."""
         self._entries: dict[str, KeyValue] = {}
 
     def apply(self, update: KeyDelta, *, now: float) -> list[KeyChange]:

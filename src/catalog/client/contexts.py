@@ -59,7 +59,7 @@ class ContextManagers(ABC):
     """The context managers of a `Catalog`."""
 
     _nursery: trio.Nursery
-    """For the tasks that belong to blocks."""
+    """The nursery for the tasks that belong to blocks."""
     _random: Random
     IS_REMOTE: ClassVar[bool] = True
     """True if this process can go on while its agent is restarted. The agent then keeps the

@@ -75,7 +75,7 @@ class ClientContext:
 
     ask: Ask
     nursery: trio.Nursery
-    """For the tasks that renew sessions and watch keys."""
+    """The nursery for the tasks that renew sessions and watch keys."""
     random: Random
 
     def pauses(self) -> Iterator[float]:

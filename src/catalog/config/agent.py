@@ -172,7 +172,7 @@ class AgentConfig:
     leave_on_terminate: bool | None = field(
         default=None, kw_only=True, validator=optional(instance_of(bool))
     )
-    """Whether `catalog agent` leaves the cluster at SIGTERM and SIGINT. `None`: clients leave;
+    """True if `catalog agent` leaves the cluster at SIGTERM and SIGINT. `None`: clients leave;
     servers transfer leadership, stop, and stay voters, so that they can come back."""
     bootstrap_expect: int = field(default=0, kw_only=True)
     """The number of servers that bootstrap the cluster together: 1, or better 3 or 5. It must be
@@ -268,9 +268,9 @@ class AgentConfig:
             raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
         if self.connections_per_host_max < 1:
             raise ConfigError("connections_per_host_max must be at least 1")
-        self._check_places()
+        self._check_addresses()
 
-    def _check_places(self) -> None:
+    def _check_addresses(self) -> None:
         places = [("bind", self.bind, self.advertise)]
         if self.bind_wan is not None:
             places.append(("bind_wan", self.bind_wan, self.advertise_wan))

@@ -89,14 +89,14 @@ class CheckRun:
 
     @property
     def expires_at(self) -> float:
-        """When the TTL ends; `inf` if there is none, or the check is critical already."""
+        """The end of the TTL; `inf` if there is none, or the check is critical already."""
         if isinstance(self.check, TtlCheck) and self.state.status is not Status.CRITICAL:
             return self._reported + self.check.ttl
         return inf
 
     @property
     def removes_at(self) -> float:
-        """When the check will have been critical for so long that its service is removed."""
+        """The time at which the service is removed if the check stays critical."""
         patience = self.check.deregister_critical_after
         return inf if patience is None else self._critical_since + patience
 

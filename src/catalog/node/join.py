@@ -23,7 +23,7 @@ RETRY_SECONDS: Final = 0.25
 ANSWER_SECONDS: Final = 1.0
 """The timeout for asking an agent to which data centre it belongs."""
 ASKED_MAX: Final = 2
-"""Addresses of one seed that are asked this."""
+"""The number of a seed's addresses that are asked."""
 
 
 async def join_cluster(

@@ -70,7 +70,7 @@ class LocalState:
     def __init__(self, node: Node) -> None:
         self.node = node
         self.registrations: dict[str, Registration] = {NODE: Registration()}
-        """By service ID; see `NODE`."""
+        """The registrations by service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
         """Keys of the registrations that changed; the reader removes them."""
         self.on_change: Callable[[str], None] = lambda _key: None
@@ -85,7 +85,7 @@ class LocalState:
         self._results: Mapping[str, CheckResult] = {}
         """Results from before the agent's restart, for checks that are registered again."""
         self._maintained: dict[str, str] = {}
-        """The same for the reasons of maintenance, by service ID."""
+        """The reasons of maintenance from before the restart, by service ID."""
 
     # Reading.
 
@@ -285,7 +285,7 @@ class LocalState:
 
     @property
     def deadline(self) -> float:
-        """When to call `expire` next, in seconds; `inf` if no deadline is set."""
+        """The time for the next call of `expire`, in seconds; `inf` if no deadline is set."""
         return self._deadlines.next
 
     def expire(self, *, now: float) -> tuple[list[str], list[str]]:

@@ -89,7 +89,7 @@ class Results:
     saved: float
     """Seconds since the epoch."""
     checks: tuple[tuple[str, CheckResult], ...]
-    """By check ID."""
+    """The results by check ID."""
 
 
 class Record:

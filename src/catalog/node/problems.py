@@ -1,6 +1,6 @@
 """Reports what only this agent can know: its start, a full disk, lossy links, and why it stops.
 
-These are no health checks, because they must not take the node's services out of use.
+These are not health checks, because they must not take the node's services out of use.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class ProblemReports:
     _ask: Ask
     _directory: Path | None
     _started: float
-    """In seconds since 1970."""
+    """The start of the agent, in seconds since 1970."""
     _problems: tuple[Problem, ...] = ()
 
     async def run(self) -> None:

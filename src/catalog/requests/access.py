@@ -138,9 +138,9 @@ class AgentToken(enum.Enum):
     """The purposes for which an agent has tokens of its own."""
 
     DEFAULT = "default"
-    """For users of the agent's HTTP and DNS interfaces who present no token."""
+    """The token for users of the agent's HTTP and DNS interfaces who present no token."""
     AGENT = "agent"
-    """For the agent's own work: its node, its coordinate. If there is none, the default one."""
+    """The token for the agent's own node and coordinate. It takes precedence over the default."""
     DNS = "dns"
     """The token for DNS queries. It takes precedence over the default token."""
     RECOVERY = "agent_recovery"

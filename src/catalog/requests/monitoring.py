@@ -69,7 +69,7 @@ class NodeSummary:
     status: Status
     """The most severe status of its problems."""
     started_ms: int | None
-    """When its agent started, by the agent's clock."""
+    """The start of its agent, by the agent's clock."""
     vector: tuple[float, ...]
     """Its network coordinate in seconds; empty before the first measurement."""
 
@@ -85,7 +85,7 @@ class ServiceSummary:
     tags: tuple[str, ...]
     """The first few, in alphabetical order."""
     cause: str
-    """Why its worst instance fails; empty if none does."""
+    """The reason why its worst instance fails; empty if none does."""
 
 
 @frozen
@@ -119,8 +119,8 @@ class Overview(Request[OverviewReport]):
     consistency: ClassVar = Consistency.STALE
 
     unlike: str = ""
-    """Wait until the version differs from this one. It is no index: losing the leader changes the
-    overview, but not the log."""
+    """Wait until the version differs from this one. It is not an index: losing the leader changes
+    the overview, but not the log."""
     wait: float = field(default=5.0, converter=seconds, validator=check_interval)
     """The longest time to wait, in seconds."""
     raft_only: bool = False
@@ -141,7 +141,7 @@ class LockHolder:
     since_ms: int | None
     """`None` if the lock comes from a restored snapshot."""
     ends_ms: int | None
-    """When the session expires unless it is renewed; `None` if it has no TTL."""
+    """The time at which the session expires unless it is renewed; `None` if it has no TTL."""
 
 
 @request(Answerer.LEADER, needs=FILTERED)

@@ -114,7 +114,7 @@ class ServerHealth:
     address: str
     """`host:port`; empty: gossip does not know the server."""
     standing: str
-    """In gossip: alive, lost (failed, or alive without this cluster's data), left or unknown."""
+    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown."""
     leader: bool
     voter: bool
     learner: bool
@@ -180,7 +180,7 @@ class SnapshotMark:
     index: int
     """The last log entry that the snapshot contains."""
     size: int
-    """In bytes."""
+    """The size in bytes."""
     sha256: bytes
 
 

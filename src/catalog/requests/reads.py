@@ -79,7 +79,7 @@ WAIT_SECONDS_MAX: Final = 600.0
 
 
 class Consistency(enum.Enum):
-    """How current a result must be."""
+    """The consistency mode of a read."""
 
     DEFAULT = "default"
     """Linearizable: the result contains every write that was acknowledged before the request was
@@ -320,7 +320,7 @@ class News:
     age: float
     """See `Answer.age`."""
     epoch: str
-    """Identifies the log that the indexes belong to; it changes if the cluster is founded anew."""
+    """Identifies the log that the indexes belong to; it changes if the cluster is founded again."""
     held: float = 0.0
     """Seconds for which the server held the request; the remaining time was spent on the way."""
 

@@ -174,13 +174,13 @@ def advance(
             that have left.
 
     """
-    everybody = sorted(known, key=lambda one: one.name)
+    by_name = sorted(known, key=lambda one: one.name)
     if founding.agreed:
         return founding, None
-    servers = [one for one in everybody if one.alive]
+    servers = [one for one in by_name if one.alive]
     if not founding.founders:
         me = founding.me.name
-        founded = [one for one in everybody if one.metadata.agreed and one.name != me]
+        founded = [one for one in by_name if one.metadata.agreed and one.name != me]
         if founded:
             return founding, _join(me, founded)
         founding, waits = _lock(founding, expect, servers)
@@ -195,7 +195,7 @@ def _join(me: str, founded: list[KnownAgent]) -> Pending:
     if len({one.metadata.digest for one in founded}) > 1:
         return Pending(
             f"{me} sees servers of two clusters ({names}) and joins neither: stop those that do "
-            f"not belong here, and keep apart by name what is not one cluster",
+            f"not belong here, and give each cluster its own name",
             problem=True,
         )
     servers = tuple(one.name for one in founded if one.alive)
@@ -211,19 +211,21 @@ def _join(me: str, founded: list[KnownAgent]) -> Pending:
 def _lock(
     founding: Founding, expect: int, servers: list[KnownAgent]
 ) -> tuple[Founding, Pending | None]:
-    """Step 1."""
+    """Lock the set of founders (step 1)."""
     me = founding.me.name
     names = ", ".join(one.name for one in servers)
-    strange = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
+    differing = [
+        one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)
+    ]
     if not expect:
         return founding, Pending(
             f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
             "belongs to a cluster"
         )
-    if strange:
+    if differing:
         return founding, Pending(
-            f"{me} expects {expect} servers, but {strange[0].name} expects "
-            f"{strange[0].metadata.expect}: start all of them with the same bootstrap_expect",
+            f"{me} expects {expect} servers, but {differing[0].name} expects "
+            f"{differing[0].metadata.expect}: start all of them with the same bootstrap_expect",
             problem=True,
         )
     servers = [one for one in servers if one.metadata.expect]
@@ -241,19 +243,22 @@ def _lock(
 
 
 def _agree(founding: Founding, servers: list[KnownAgent]) -> tuple[Founding, Pending | None]:
-    """Steps 2 and 3."""
-    said = {Founder(one.name, one.metadata.nonce): one.metadata for one in servers}
-    like_us = [
+    """Agree once all founders have published the same digest (steps 2 and 3)."""
+    published = {Founder(one.name, one.metadata.nonce): one.metadata for one in servers}
+    confirmed = [
         founder
         for founder in founding.founders
-        if founder == founding.me or (founder in said and said[founder].digest == founding.digest)
+        if founder == founding.me
+        or (founder in published and published[founder].digest == founding.digest)
     ]
     witness = any(
-        said[founder].agreed for founder in like_us if founder in said and founder != founding.me
+        published[founder].agreed
+        for founder in confirmed
+        if founder in published and founder != founding.me
     )
-    if witness or len(like_us) == len(founding.founders):
+    if witness or len(confirmed) == len(founding.founders):
         return evolve(founding, agreed=True), None
-    missing = ", ".join(one.name for one in founding.founders if one not in like_us)
+    missing = ", ".join(one.name for one in founding.founders if one not in confirmed)
     return founding, Pending(
         f"{founding.me.name} waits until {missing} confirm that they found the cluster together; "
         f"if that never comes, the servers saw different sets: stop all, empty their directories, "

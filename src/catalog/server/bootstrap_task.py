@@ -49,7 +49,7 @@ class Bootstrap:
     _agents: KnownAgents
     _connections: Connections
     _refusal: str = ""
-    """Why the last request to join failed."""
+    """The reason why the last request to join failed."""
     _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
 
     async def run(self, waiting: Callable[[str], None]) -> Founding:

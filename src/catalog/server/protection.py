@@ -45,10 +45,10 @@ class Guard:
     share: float
     """The share of all instances whose failure within one window freezes evictions."""
     window: float
-    """In seconds."""
+    """The length of the window in seconds."""
     frozen: bool = False
     _since: dict[str, float] = Factory(dict)
-    """When each failed node failed; `-inf`: before this leader's term."""
+    """The time of each node's failure; `-inf`: before this leader's term."""
     _begun: float = inf
     """While evictions are frozen: failures since this time count."""
 
@@ -71,8 +71,8 @@ class Guard:
         """
         self._note(nodes, members, now)
         begun = self._begun if self.frozen else now - self.window
-        struck = {name for name, since in self._since.items() if since >= begun}
-        incident = self._is_incident(struck, nodes)
+        recent = {name for name, since in self._since.items() if since >= begun}
+        incident = self._is_incident(recent, nodes)
         if incident != self.frozen:
             self.frozen, self._begun = incident, begun
         if not self.frozen:
@@ -96,12 +96,12 @@ class Guard:
             for name, view in failed.items()
         }
 
-    def _is_incident(self, struck: AbstractSet[str], nodes: Mapping[str, NodeView]) -> bool:
+    def _is_incident(self, recent: AbstractSet[str], nodes: Mapping[str, NodeView]) -> bool:
         watched = {
             name: len(view.instances) for name, view in nodes.items() if view.health is not None
         }
-        lost = sum(watched.get(name, 0) for name in struck)
-        return len(struck) >= NODES_MIN and lost > self.share * sum(watched.values())
+        lost = sum(watched.get(name, 0) for name in recent)
+        return len(recent) >= NODES_MIN and lost > self.share * sum(watched.values())
 
 
 def _instead(

@@ -71,7 +71,7 @@ class Reconciler:
         admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())
         if frozen != self._guard.frozen:
             log.warning(
-                "%s", "evictions go on" if frozen else "too many nodes failed: evictions freeze"
+                "%s", "evictions resume" if frozen else "too many nodes failed: evictions freeze"
             )
         return admitted
 

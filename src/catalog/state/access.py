@@ -49,7 +49,7 @@ class AccessTable:
     _roles: dict[str, Role] = Factory(dict)
     _tokens: dict[str, Token] = Factory(lambda: {ANONYMOUS.accessor: ANONYMOUS})
     _accessors: dict[str, str] = Factory(lambda: {ANONYMOUS.secret: ANONYMOUS.accessor})
-    """By secret."""
+    """The accessor IDs by secret."""
 
     # Reads.
 

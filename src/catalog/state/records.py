@@ -27,7 +27,7 @@ class NodeRecord:
     index: int
     """Index of the last change to the node, its instances or its checks."""
     instances: dict[str, Instance] = Factory(dict)
-    """By service id."""
+    """The instances by service ID."""
     owners: dict[str, str] = Factory(dict)
     """The service of each check, or `NODE`, by check ID."""
 

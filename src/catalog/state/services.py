@@ -86,7 +86,7 @@ class ServiceTable:
     records: Records = Factory(Records)
     _by_name: dict[str, dict[tuple[str, str], Instance]] = Factory(dict)
     _indexes: Indexes = Factory(Indexes)
-    """By service name."""
+    """The index of each service, by name."""
     _node_extinction: int = 0
     """Index of the last deregistration of a node."""
     _status_indexes: dict[Status, int] = Factory(lambda: dict.fromkeys(Status, 0))

@@ -24,9 +24,9 @@ class SessionTable:
     _rows: Rows[str, Session] = Factory(Rows)
     _by_node: Groups[str] = Factory(Groups)
     _by_check: Groups[tuple[str, str]] = Factory(Groups)
-    """By node and check id."""
+    """The sessions by node and check ID."""
     _indexes: Indexes = Factory(Indexes)
-    """By node."""
+    """The index of each node's sessions."""
 
     def get(self, session_id: str) -> Session | None:
         """Return a session, or `None`."""

@@ -91,7 +91,7 @@ class ServicesImage:
     extinction_index: int
     node_extinction_index: int
     status_indexes: tuple[int, ...]
-    """In the order of `Status`."""
+    """The index of each status, in the order of `Status`."""
 
 
 @frozen

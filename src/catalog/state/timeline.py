@@ -53,7 +53,7 @@ class Timeline:
         self.complete_ms = image.complete_ms
         """All changes of instances after this time are known."""
         self.events = {kind: deque[HistoryEvent](maxlen=most) for kind, most in EVENTS_MAX.items()}
-        """By kind, oldest first."""
+        """The events by kind, oldest first."""
         for event in image.events:
             self.events[event.kind].append(event)
         self._offset_ms = image.offset_ms

@@ -101,7 +101,7 @@ class Policy:
     modify_index: int = 0
 
     def __attrs_post_init__(self) -> None:
-        # Not as a default: encodings omit those, so each reader would parse the text again.
+        # Encodings omit defaults, so with a default each reader would parse the text again.
         if not self.rules:
             object.__setattr__(self, "rules", parse_rules(self.text))
 
@@ -174,9 +174,9 @@ class Token:
     local: bool = field(default=False, validator=instance_of(bool))
     """True if the token is only valid in the data centre that stores it."""
     expires: float | None = None
-    """When the token becomes invalid, in seconds since the epoch; `None`: never."""
+    """The time at which the token expires, in seconds since the epoch; `None`: never."""
     created: float = 0.0
-    """In seconds since the epoch."""
+    """The time of its creation, in seconds since the epoch."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -191,7 +191,7 @@ class ResolvedToken:
 
     token: Token
     policies: tuple[Policy, ...]
-    """All that are valid here: its own, those of its roles, and those of identities."""
+    """The policies that are valid here: its own, those of its roles, and those of identities."""
     roles: tuple[Role, ...] = ()
 
 

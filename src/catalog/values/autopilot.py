@@ -6,27 +6,36 @@ then on that is part of the catalog, and the settings are ignored.
 
 from __future__ import annotations
 
+from typing import Any
+
 from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog.values.limits import (
     check_count,
     check_interval,
-    seconds,
+    check_number,
 )
+
+SECONDS = (check_number, check_interval)
+
+
+def _float(value: Any) -> Any:
+    """Return whole seconds as a float, as decoding does."""
+    return float(value) if value.__class__ is int else value
 
 
 @frozen(kw_only=True)
 class Rules:
     """The autopilot's configuration."""
 
-    interval: float = field(default=2.0, converter=seconds, validator=check_interval)
+    interval: float = field(default=2.0, converter=_float, validator=SECONDS)
     """Seconds between two checks of all servers."""
-    contact_seconds_max: float = field(default=0.2, converter=seconds, validator=check_interval)
+    contact_seconds_max: float = field(default=0.2, converter=_float, validator=SECONDS)
     """The longest time since a healthy server's last answer to the leader."""
     trailing_entries_max: int = field(default=250, validator=check_count)
     """The largest number of log entries that a healthy server may lack."""
-    stable_seconds: float = field(default=10.0, converter=seconds, validator=check_interval)
+    stable_seconds: float = field(default=10.0, converter=_float, validator=SECONDS)
     """Seconds for which a learner must have been healthy before it becomes a voter."""
     remove_lost: bool = field(default=True, validator=instance_of(bool))
     """True if the leader may remove lost servers."""

@@ -51,7 +51,7 @@ class RegisterNode:
 
 @frozen
 class DeregisterNode:
-    """Remove a node with all its services and checks; an unknown node is no error."""
+    """Remove a node with all its services and checks; an unknown node is not an error."""
 
     node: str = field(validator=check_name)
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
@@ -80,7 +80,7 @@ class RegisterService:
 
 @frozen
 class DeregisterService:
-    """Remove a service with its checks; an unknown one is no error."""
+    """Remove a service with its checks; an unknown one is not an error."""
 
     node: str = field(validator=check_name)
     service_id: str = field(validator=check_name)
@@ -124,7 +124,7 @@ class RegisterCheck:
 
 @frozen
 class DeregisterCheck:
-    """Remove a check; an unknown one is no error.
+    """Remove a check; an unknown one is not an error.
 
     A check that is part of its service's definition returns when the service is registered again.
     """
@@ -191,10 +191,10 @@ def _check_prefix(self: DeleteKey, attribute: Attribute[Any], value: object) -> 
 
 @frozen
 class DeleteKey:
-    """Delete a key, or all keys that start with it; unknown keys are no error."""
+    """Delete a key, or all keys that start with it; unknown keys are not an error."""
 
     key: str = field(validator=_check_prefix)
-    """With `recurse` a prefix; empty for all keys."""
+    """With `recurse` this is a prefix, and the empty one matches all keys."""
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
     recurse: bool = field(default=False, kw_only=True)
 
@@ -212,7 +212,7 @@ class CreateSession:
 
 @frozen
 class DestroySession:
-    """End a session; an unknown one is no error."""
+    """End a session; an unknown one is not an error."""
 
     session: str = field(validator=check_name)
 
@@ -226,7 +226,7 @@ class SetQuery:
 
 @frozen
 class DeleteQuery:
-    """Delete a prepared query; an unknown one is no error."""
+    """Delete a prepared query; an unknown one is not an error."""
 
     query: str = field(validator=check_name)
 

@@ -69,7 +69,7 @@ class KeyDelta:
     index: int
     prefix: str
     changed: tuple[KeyValue, ...]
-    """In the order of their last change."""
+    """The changed keys, in the order of their last change."""
     deleted: tuple[tuple[str, int], ...] = ()
     """Deleted keys, with the indexes of their deletion, in that order; none if `whole`."""
     whole: bool = False

@@ -170,7 +170,7 @@ class Service:
     registry stores them and never reads them."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
-    """When the service itself was registered and last changed, its checks not included. The
+    """The indexes of the registration and the last change of the service, without its checks. The
     registry sets both, and ignores them when it compares services."""
     replication: str = field(default=RAFT, kw_only=True)
     """`raft`: the servers store the instance, which needs a majority of them. `gossip`: its agent
@@ -225,10 +225,10 @@ class Node:
     extensions: Mapping[str, str] = field(
         factory=dict, converter=sealed, validator=check_extensions, hash=False
     )
-    """As in `Service`."""
+    """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
-    """As in `Service`: of the node itself, without its checks."""
+    """The index of the last change of the node itself, without its checks."""
 
 
 def _default_name(self: CheckState) -> str:
@@ -252,7 +252,7 @@ class CheckState:
     kind: str = ""
     """The type of the check: `ttl`, `http`, ...; empty if no agent runs it."""
     extensions: Mapping[str, str] = field(factory=dict, converter=sealed, hash=False)
-    """As in `Service`."""
+    """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
     """Comparisons ignore both indexes."""

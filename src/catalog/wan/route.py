@@ -38,7 +38,7 @@ class DirectWanRoute:
     _hold: float
     _random: Random
     _forwarders: dict[str, Forwarder] = Factory(dict)
-    """By data centre."""
+    """The forwarders by data centre."""
 
     async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """See `Route.ask`."""

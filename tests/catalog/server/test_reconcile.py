@@ -42,7 +42,7 @@ def settled(registry: Registry, write: Write) -> Registry:
 
 def do(registry: Registry, *members: MemberView) -> tuple[Operation, ...]:
     """Reconcile these members."""
-    return reconcile(registry, {one.name: one for one in members}, leader="leader")
+    return reconcile(registry, {one.node.name: one for one in members}, leader="leader")
 
 
 def with_health(health: MemberHealth, member: MemberView = MEMBER) -> MemberView:

@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
     if line[0].startswith("-"):
         raise Failure(f"lock: {line[0]} is not a program; write flags before KEY", USAGE)
     if shutil.which(line[0]) is None:
-        raise Failure(f"lock: there is no program {line[0]!r}; nothing was locked", NO_PROGRAM)
+        raise Failure(f"lock: there is not a program {line[0]!r}; nothing was locked", NO_PROGRAM)
     options.line = line
     return ask(lock, options)
 

@@ -42,7 +42,7 @@ class Ledger:
     _times: list[float] = field(factory=list)
     _waiting: list[tuple[float, trio.Event]] = field(factory=list)
     newest: float = 0.0
-    """When the latest acknowledgement came, in seconds of trio's clock."""
+    """The time of the latest acknowledgement, in seconds of trio's clock."""
 
     def acknowledge(self, key: str, value: bytes, *, begun: float, now: float) -> None:
         """Note that a write was acknowledged; `begun` is when its last attempt started."""

@@ -78,7 +78,7 @@ class Relay:
     async def publish(self, datacenter: str, address: str) -> str:
         """Return a public address that the relay forwards to the server's own.
 
-        A host keeps its gate: a server that starts anew at another port is reached as before.
+        A host keeps its gate: a server that restarts at another port is reached as before.
 
         Raises:
             OSError: this system has no such addresses on its loopback interface.

@@ -39,7 +39,7 @@ class Record:
     kind: int
     ttl: int
     data: bytes
-    """In wire format, without compressed names."""
+    """The data in wire format, without compressed names."""
     addresses: tuple[Record, ...] = field(default=(), eq=False)
     """Address records of the name that this record points to. They go into the additional
     section, and only together with this record."""

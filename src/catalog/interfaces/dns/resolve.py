@@ -99,7 +99,7 @@ class Spellings:
     def __init__(self, read: Callable[[], Awaitable[Iterable[str]]]) -> None:
         self._read = read
         self._names: dict[str, str] = {}
-        """By their lower-case form."""
+        """The names by their lower-case form."""
         self._expires = -inf
         self._reading = trio.Lock()
 

@@ -42,7 +42,7 @@ class Fields:
     where: str
     """Path of the object in the body, for error messages."""
     _values: Mapping[str, Any]
-    """By their names in lower case, without underscores."""
+    """The fields by their names in lower case, without underscores."""
     _original: Mapping[str, Any]
 
     @classmethod

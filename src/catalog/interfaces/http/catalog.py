@@ -80,7 +80,7 @@ async def _node(call: Call, fields: Fields, name: str) -> Node:
 
 
 async def deregister(call: Call) -> Response:
-    """Remove a check, a service or a whole node; it is no error if it does not exist."""
+    """Remove a check, a service or a whole node; it is not an error if it does not exist."""
     fields = await read_fields(call.request)
     call = _addressed(call, fields)
     fields.only(field_names.DEREGISTRATION)

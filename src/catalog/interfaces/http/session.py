@@ -61,7 +61,7 @@ def _settings(fields: Fields) -> dict[str, Any]:
 
 
 async def destroy(call: Call) -> Response:
-    """End a session; it is no error if it does not exist."""
+    """End a session; it is not an error if it does not exist."""
     session = call.part("session", missing=MISSING)
     return call.json(await write(call, DestroySession(session)))
 
