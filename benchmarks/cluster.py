@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import secrets
+import random
 import shlex
 import socket
 import subprocess
@@ -18,6 +18,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,9 @@ from attrs import define, field, frozen
 HERE = Path(__file__).parent
 READY_SECONDS_MAX = 30.0
 """The timeout for a cluster's first election."""
+PORTS = range(10_000, 20_000)
+"""They are below the ephemeral ports, so no connection takes one while its node is starting."""
+_next_ports = cycle(random.sample(PORTS, len(PORTS)))
 
 
 @frozen
@@ -188,16 +192,22 @@ async def open_cluster(
 async def run_node(
     argv: Sequence[str], task_status: trio.TaskStatus[trio.Process] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Run one process until cancelled; a node that is killed on purpose is no error."""
-    await trio.run_process(
-        argv,
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.DEVNULL,
-        check=False,
-        deliver_cancel=_kill,
-        task_status=task_status,
-    )
+    """Run one process until cancelled, and show its error output if it had an exception."""
+    with tempfile.TemporaryFile("w+", errors="replace") as errors:
+        try:
+            await trio.run_process(
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                check=False,  # nodes are killed on purpose
+                deliver_cancel=_kill,
+                task_status=task_status,
+            )
+        finally:
+            errors.seek(0)
+            if "Traceback" in (text := errors.read()):
+                print(text[-4000:], file=sys.stderr)
 
 
 async def _kill(process: trio.Process) -> None:
@@ -205,11 +215,17 @@ async def _kill(process: trio.Process) -> None:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return distinct free ports from below the range that the system assigns to other sockets."""
-    ports: set[int] = set()
-    while len(ports) < count:
-        port = secrets.choice(range(10_000, 20_000))
-        with suppress(OSError), socket.socket() as probe:
-            probe.bind(("127.0.0.1", port))
-            ports.add(port)
-    return list(ports)
+    """Return free ports, which differ from those of recent calls."""
+    ports: list[int] = []
+    for port in islice(_next_ports, len(PORTS)):
+        if len(ports) == count:
+            return ports
+        with (
+            suppress(OSError),
+            socket.socket() as tcp,
+            socket.socket(type=socket.SOCK_DGRAM) as udp,
+        ):
+            tcp.bind(("127.0.0.1", port))
+            udp.bind(("127.0.0.1", port))
+            ports.append(port)
+    raise SystemExit(f"fewer than {count} ports are free in {PORTS}")
