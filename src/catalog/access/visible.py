@@ -71,11 +71,7 @@ class Filter:
         return replaced(reply, value=value, filtered=reported and self.hidden is not None)
 
     def _tuple(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
-        if (
-            self.caller.permissions.reads_all_instances
-            and values
-            and type(values[0]) in NODE_AND_SERVICE_TYPES
-        ):
+        if self.caller.permissions.reads_all_instances and values and type(values[0]) in ON_NODES:
             return values
         if self.request.NEEDS.names:
             return tuple(name for name in values if self._shows(self.request.NEEDS.names, name))
@@ -190,5 +186,5 @@ RULES: Final[Mapping[type, Callable[[Filter, Any], Any]]] = {
     ResolvedToken: Filter._resolved,  # noqa: SLF001
     Applied: Filter._applied,  # noqa: SLF001
 }
-NODE_AND_SERVICE_TYPES: Final = frozenset((Instance, NodeView, NodeCheck, Coordinate, Member))
+ON_NODES: Final = frozenset((Instance, NodeView, NodeCheck, Coordinate, Member))
 """Types that only need access to nodes and services."""

@@ -433,6 +433,7 @@ class Scoped(Catalog):
         Request(**fields)  # raises an error for invalid names
         self._here = here
         self._fields = fields
+        self.IS_REMOTE = here.IS_REMOTE
         self._nursery = here._nursery  # noqa: SLF001 - a catalog's own
         self._random = here._random  # noqa: SLF001
 
@@ -440,6 +441,9 @@ class Scoped(Catalog):
         """See `Catalog.ask`."""
         answer: T = await self._here.ask(replaced(request, **self._fields))
         return answer
+
+    async def _wait_restart(self) -> None:
+        await self._here._wait_restart()  # noqa: SLF001
 
     @cached_property
     def _transport(self) -> Transport:

@@ -18,7 +18,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from functools import cached_property, partial
 from random import Random
 from time import time_ns
-from typing import ClassVar, TypedDict, TypeVar, Unpack
+from typing import TypedDict, TypeVar, Unpack
 from uuid import uuid4
 
 import trio
@@ -61,7 +61,7 @@ class ContextManagers(ABC):
     _nursery: trio.Nursery
     """The nursery for the tasks that belong to blocks."""
     _random: Random
-    IS_REMOTE: ClassVar[bool] = True
+    IS_REMOTE: bool = True
     """True if this process can go on while its agent is restarted. The agent then keeps the
     registrations of this process on its disk."""
 

@@ -297,7 +297,8 @@ class LocalState:
         """
         expired, removed = [], []
         for check_id in self._deadlines.due(now=now):
-            key = self._owners[check_id]
+            if (key := self._owners.get(check_id)) is None:
+                continue  # another check has just removed its service
             run = self.registrations[key].runs[check_id]
             if run.expire(now=now):
                 self._status_changed(check_id)
@@ -305,7 +306,7 @@ class LocalState:
             elif key != NODE:
                 self.deregister(key)
                 removed.append(key)
-        return expired, removed
+        return [check_id for check_id in expired if check_id in self._owners], removed
 
     # Persistence.
 

@@ -214,18 +214,16 @@ def _lock(
     """Lock the set of founders (step 1)."""
     me = founding.me.name
     names = ", ".join(one.name for one in servers)
-    differing = [
-        one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)
-    ]
+    unlike = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
     if not expect:
         return founding, Pending(
             f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
             "belongs to a cluster"
         )
-    if differing:
+    if unlike:
         return founding, Pending(
-            f"{me} expects {expect} servers, but {differing[0].name} expects "
-            f"{differing[0].metadata.expect}: start all of them with the same bootstrap_expect",
+            f"{me} expects {expect} servers, but {unlike[0].name} expects "
+            f"{unlike[0].metadata.expect}: start all of them with the same bootstrap_expect",
             problem=True,
         )
     servers = [one for one in servers if one.metadata.expect]
@@ -244,21 +242,15 @@ def _lock(
 
 def _agree(founding: Founding, servers: list[KnownAgent]) -> tuple[Founding, Pending | None]:
     """Agree once all founders have published the same digest (steps 2 and 3)."""
-    published = {Founder(one.name, one.metadata.nonce): one.metadata for one in servers}
-    confirmed = [
-        founder
-        for founder in founding.founders
-        if founder == founding.me
-        or (founder in published and published[founder].digest == founding.digest)
-    ]
-    witness = any(
-        published[founder].agreed
-        for founder in confirmed
-        if founder in published and founder != founding.me
-    )
-    if witness or len(confirmed) == len(founding.founders):
-        return evolve(founding, agreed=True), None
+    confirmed = {
+        founder: one.metadata.agreed
+        for one in servers
+        if (founder := Founder(one.name, one.metadata.nonce)) in founding.founders
+        and one.metadata.digest == founding.digest
+    } | {founding.me: False}
     missing = ", ".join(one.name for one in founding.founders if one not in confirmed)
+    if not missing or any(confirmed.values()):
+        return evolve(founding, agreed=True), None
     return founding, Pending(
         f"{founding.me.name} waits until {missing} confirm that they found the cluster together; "
         f"if that never comes, the servers saw different sets: stop all, empty their directories, "

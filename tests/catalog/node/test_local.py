@@ -267,3 +267,19 @@ def test_a_server_cannot_register_the_built_in_service() -> None:
     local.register(Service("consul"), now=0.0)
 
     assert ["consul"] == list(local.services)
+
+
+def test_two_checks_that_are_due_together_remove_their_service_once(local: LocalState) -> None:
+    """The second check no longer exists when its turn comes."""
+    checks = [TtlCheck(10, deregister_critical_after=5)] * 2
+    local.register(Service("db", checks=checks), now=0.0)
+
+    assert ([], ["db"]) == local.expire(now=5.0)
+
+
+def test_a_check_of_a_removed_service_is_not_reported_as_expired(local: LocalState) -> None:
+    """The caller looks up each expired check to log it."""
+    checks = [TtlCheck(4, status=Status.PASSING), TtlCheck(10, deregister_critical_after=5)]
+    local.register(Service("db", checks=checks), now=0.0)
+
+    assert ([], ["db"]) == local.expire(now=5.0)

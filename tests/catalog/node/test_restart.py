@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 import catalog
@@ -46,7 +47,8 @@ async def test_a_node_may_start_in_maintenance_mode(agents):
     assert 1 == len((await agent.lookup("web")).instances)
 
 
-async def test_a_program_registers_its_service_again(agents, eventually):
+@pytest.mark.parametrize("token", ["", "secret"])
+async def test_a_program_registers_its_service_again(agents, eventually, token):
     """The agent has no data directory, but the service stays in the catalog meanwhile."""
     server = await agents.start_server("s", bootstrap_expect=1)
     edge = await agents.start("edge", join=[server.address])
@@ -58,7 +60,7 @@ async def test_a_program_registers_its_service_again(agents, eventually):
         return not await registered()
 
     async with catalog.connect(edge.address) as client:
-        async with client.registered(Service("web")):
+        async with (client.with_token(token) if token else client).registered(Service("web")):
             assert await registered()
             await agents.crash("edge")
             again = await agents.start("edge", join=[server.address], bind=edge.address)
@@ -77,3 +79,11 @@ async def test_maintenance_of_a_configured_service_survives_a_restart(agents):
     await agent.register(Service("web"))
 
     assert not (await agent.lookup("web")).instances
+
+
+async def test_a_token_does_not_make_the_agent_keep_its_own_services(agents):
+    """The agent's own process registers them again, with or without `with_token`."""
+    agent = await agents.start_server("s", bootstrap_expect=1)
+    await agent.with_token("secret").register(Service("web"))
+
+    assert () == agent.parts.registrations.local.kept().services
