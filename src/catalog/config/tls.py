@@ -90,12 +90,8 @@ class Trust:
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
         """Start TLS as the callee; raise `ProtocolError` unless the certificate is valid."""
-        secure = trio.SSLStream(
-            stream,
-            self._certificates.server_context(),
-            server_side=True,
-            https_compatible=True,
-        )
+        context = self._certificates.server_context()
+        secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
         await shake_hands(secure, ProtocolError)
         return secure
 
@@ -107,17 +103,17 @@ class Trust:
 
         """
         try:
-            borne, expires = self._load().inspect_own()
+            present, expires = self._load().inspect_own()
         except ssl.SSLError as error:
             why = getattr(error, "verify_message", "") or error.reason or str(error)
             raise ConfigError(
                 f"other agents will not accept the certificate {self.cert}: {why}"
             ) from error
-        if missing := [name for name in self.names if name not in borne]:
+        if missing := [name for name in self.names if name not in present]:
             raise ConfigError(
                 f"the certificate {self.cert} lacks the names {' and '.join(missing)}, which this "
                 f"agent needs among its subject alternative names; it has: "
-                f"{', '.join(borne) or 'none'}; see catalog tls create --help"
+                f"{', '.join(present) or 'none'}; see catalog tls create --help"
             )
         return expires
 
@@ -135,10 +131,10 @@ def check_names(stream: Stream, names: Iterable[str]) -> None:
     """
     if not isinstance(stream, trio.SSLStream):
         return
-    borne = certificate_names(stream)
-    for missing in (name for name in names if name not in borne):
+    present = certificate_names(stream)
+    for missing in (name for name in names if name not in present):
         raise ProtocolError(
-            f"the certificate is for {', '.join(borne) or 'no name'}: it lacks the name {missing}"
+            f"the certificate is for {', '.join(present) or 'no name'}: it lacks the name {missing}"
         )
 
 

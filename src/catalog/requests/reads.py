@@ -20,11 +20,10 @@ from catalog.values.limits import (
     check_index,
     check_interval,
     check_key,
-    check_meta,
     check_name,
     check_optional_name,
     check_text,
-    sealed,
+    mapping_field,
     seconds,
 )
 from catalog.values.model import (
@@ -136,7 +135,7 @@ class Read(Blocking, Request[Reply[T_co]]):
 
 def _node_meta() -> Any:
     """Return a field that restricts the result to nodes that have all of this metadata."""
-    return field(factory=dict, kw_only=True, converter=sealed, validator=check_meta, hash=False)
+    return mapping_field(kw_only=True)
 
 
 def _near() -> Any:

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from math import isinf
 
 import trio
+from attrs import Factory, define
 
 import quorum
 from catalog.config.agent import format_address
@@ -48,29 +49,20 @@ CHANGE_SECONDS_MAX = 10.0
 TRANSFER_SECONDS_MAX = 5.0
 
 
+@define(eq=False)
 class Autopilot:
     """Adapts the Raft configuration to the servers of the cluster."""
 
-    def __init__(
-        self,
-        replica: Replica,
-        agents: KnownAgents,
-        founding: Founding,
-        *,
-        rules: Rules,
-        datacenter: str,
-    ) -> None:
-        self._replica = replica
-        self._server = replica.server
-        self._agents = agents
-        self._digest = founding.digest
-        self._size = founding.size
-        self._rules = RulesInForce(rules)
-        self._datacenter = datacenter
-        self._record = Record()
-        self._term = 0
-        self._begun = trio.current_time()
-        self._turn = trio.Lock()
+    _replica: Replica
+    _agents: KnownAgents
+    _founding: Founding
+    _rules: Rules
+    _datacenter: str
+    _server: quorum.Server = Factory(lambda self: self._replica.server, takes_self=True)
+    _record: Record = Factory(Record)
+    _term: int = 0
+    _begun: float = Factory(trio.current_time)
+    _changing: trio.Lock = Factory(trio.Lock)
 
     async def run(self) -> None:
         """Apply the rules until cancelled."""
@@ -89,10 +81,10 @@ class Autopilot:
 
         """
         check_leader(self._server)
-        name = request.name
-        if request.digest != self._digest:
-            raise ValueError(f"{name} asks for cluster {request.digest}, this is {self._digest}")
-        async with self._turn:
+        name, digest = request.name, self._founding.digest
+        if request.digest != digest:
+            raise ValueError(f"{name} asks for cluster {request.digest}, this is {digest}")
+        async with self._changing:
             members = self._members
             if members.is_voter(name):
                 raise Unavailable(
@@ -104,14 +96,14 @@ class Autopilot:
             members = self._members
             log.info("%s admits %s as a learner", self._server.id, name)
             await self._change(Members(voters=members.voters, learners=(*members.learners, name)))
-        return Admission(self._digest, self._size)
+        return Admission(digest, self._founding.size)
 
     @answers(RemovePeer)
     async def remove(self, request: RemovePeer) -> int:
         """Remove a server; return the index of the new configuration."""
         check_leader(self._server)
         name = request.name
-        async with self._turn:
+        async with self._changing:
             members = self._members
             if name not in members.everyone:
                 raise ValueError(
@@ -164,7 +156,7 @@ class Autopilot:
     @property
     def rules(self) -> RulesInForce:
         """The rules in the catalog, or else those of this agent's settings."""
-        return self._replica.registry.rules() or self._rules
+        return self._replica.registry.rules() or RulesInForce(self._rules)
 
     @answers(AskedRules)
     async def read_rules(self, _request: AskedRules) -> RulesInForce:
@@ -217,7 +209,7 @@ class Autopilot:
             )
         voters = [one for one in servers if one.voter]
         majority = len(voters) // 2 + 1
-        wanted = max(self._size, self.rules.rules.voters_min, len(members.everyone))
+        wanted = max(self._founding.size, self.rules.rules.voters_min, len(members.everyone))
         conflicting = self._agents.cluster.conflicting
         return HealthReport(
             healthy=not conflicting
@@ -257,13 +249,13 @@ class Autopilot:
         """Make one change after the other until no more is needed; return when to look again."""
         while self._server.is_leader:
             self._note()
-            async with self._turn:
+            async with self._changing:
                 decision = decide(
                     self._members,
                     self._seen(),
                     self.rules.rules,
                     leader=self._server.id,
-                    size=self._size,
+                    size=self._founding.size,
                 )
                 if decision is None:
                     break
@@ -275,7 +267,7 @@ class Autopilot:
         return self.rules.rules.interval
 
     def _note(self) -> None:
-        if self._server.term != self._term:  # a new leader measures anew
+        if self._server.term != self._term:  # a new leader measures again
             self._term = self._server.term
             self._record = Record()
         self._record.note(self._vitals(), self.rules.rules, now=trio.current_time())
@@ -327,7 +319,7 @@ class Autopilot:
             return Standing.LOST if old else Standing.UNKNOWN
         if known.health is MemberHealth.LEFT:
             return Standing.LEFT
-        ours = known.metadata.agreed and known.metadata.digest == self._digest
+        ours = known.metadata.agreed and known.metadata.digest == self._founding.digest
         return Standing.ALIVE if known.alive and ours else Standing.LOST
 
     def _is_alive(self, name: str) -> bool:

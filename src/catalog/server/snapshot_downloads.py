@@ -77,7 +77,7 @@ class SnapshotDownloads:
         held = self._held.get(token)
         if held is None or not 0 <= offset <= len(held.data):
             raise ValueError(
-                "this server does not hold that snapshot, or the offset is invalid: begin again"
+                "this server does not hold that snapshot, or it ends before the offset: begin again"
             )
         held.read = trio.current_time()
         if offset + SNAPSHOT_CHUNK_BYTES >= len(held.data):

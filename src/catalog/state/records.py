@@ -86,29 +86,18 @@ class Records:
         """Return a node's record, or `None`."""
         return self.by_name.get(name)
 
-    def set_check(self, record: NodeRecord, owner: str, state: CheckState, index: int) -> None:
-        """Add or replace a check of a service or of the node."""
+    def set_check(
+        self, record: NodeRecord, owner: str, id: str, state: CheckState | None, index: int
+    ) -> None:
+        """Add, replace or (with `None`) remove a check of a service or of the node."""
         if owner != NODE:
             old = record.instances[owner]
-            checks = _replaced(old.checks, state)
+            checks = _replaced(old.checks, id, state)
             self.put(record, replaced(old, checks=checks, modify_index=index))
-        elif state.id == GOSSIP_CHECK:
+        elif id == GOSSIP_CHECK:
             self.set_node(replaced(record.view, health=state, modify_index=index))
         else:
-            checks = tuple(sorted(_replaced(record.view.checks, state), key=lambda one: one.id))
-            self.set_node(replaced(record.view, checks=checks, modify_index=index))
-
-    def remove_check(self, record: NodeRecord, check_id: str, index: int) -> None:
-        """Remove an existing check."""
-        owner = record.owners[check_id]
-        if owner != NODE:
-            old = record.instances[owner]
-            checks = tuple(state for state in old.checks if state.id != check_id)
-            self.put(record, replaced(old, checks=checks, modify_index=index))
-        elif check_id == GOSSIP_CHECK:
-            self.set_node(replaced(record.view, health=None, modify_index=index))
-        else:
-            checks = tuple(state for state in record.view.checks if state.id != check_id)
+            checks = tuple(sorted(_replaced(record.view.checks, id, state), key=lambda one: one.id))
             self.set_node(replaced(record.view, checks=checks, modify_index=index))
 
     def set_node(self, view: NodeView) -> None:
@@ -227,8 +216,9 @@ def _node_checks(view: NodeView) -> tuple[CheckState, ...]:
     return view.checks if view.health is None else (view.health, *view.checks)
 
 
-def _replaced(states: tuple[CheckState, ...], state: CheckState) -> tuple[CheckState, ...]:
-    """Return the states with this one added, or in place of the one with the same ID."""
-    if all(known.id != state.id for known in states):
-        return (*states, state)
-    return tuple(state if known.id == state.id else known for known in states)
+def _replaced(
+    states: Iterable[CheckState], id: str, new: CheckState | None
+) -> tuple[CheckState, ...]:
+    """Return the states with one added, replaced or removed; the others keep their order."""
+    by_id = {state.id: state for state in states} | {id: new}
+    return tuple(filter(None, by_id.values()))

@@ -183,7 +183,7 @@ class ServiceTable:
             return None
         if refused := conflict(command.cas, old, CHECK, command.check_id, command.node):
             return refused
-        self.records.remove_check(record, command.check_id, index)
+        self.records.set_check(record, record.owners[old.id], old.id, None, index)
         return None
 
     def set_check(
@@ -199,7 +199,7 @@ class ServiceTable:
             return unknown_check(check_id, name)
         if old.status is not status or old.output != output:
             state = replaced(old, status=status, output=output, modify_index=index)
-            self.records.set_check(record, owner, state, index)
+            self.records.set_check(record, owner, check_id, state, index)
         return None
 
     # Commit and rollback.
@@ -369,7 +369,7 @@ class ServiceTable:
         if refused := conflict(cas, old, CHECK, check.id, name):
             return refused
         if old != check:
-            self.records.set_check(record, owner, written(check, old, index), index)
+            self.records.set_check(record, owner, check.id, written(check, old, index), index)
         return None
 
     def _tags_of(self, name: str) -> tuple[str, ...]:

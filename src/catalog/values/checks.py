@@ -18,14 +18,13 @@ from attrs.validators import instance_of
 
 from catalog.values.limits import (
     check_interval,
-    check_meta,
     check_name,
     check_optional_name,
     check_text,
     check_threshold,
     check_url,
     clip,
-    sealed,
+    mapping_field,
     seconds,
     strings,
 )
@@ -135,9 +134,7 @@ class HttpCheck(Probe):
     """The URL to request, with `http://` or `https://`."""
     method: str = field(default="GET", kw_only=True, validator=check_name)
     """The request's method."""
-    headers: Mapping[str, str] = field(
-        factory=dict, kw_only=True, converter=sealed, validator=check_meta, hash=False
-    )
+    headers: Mapping[str, str] = mapping_field(kw_only=True)
     """The request's headers."""
     body: str = field(default="", kw_only=True, validator=check_text)
     """The request's body."""

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any, TypeAlias
 
-from attrs import Attribute
+from attrs import Attribute, field
 
 NAME_CHARS_MAX = 1024
 """Length of a name or an ID. DNS finds only names whose parts have at most 63 characters."""
@@ -265,6 +265,11 @@ def sealed(value: Mapping[str, Any]) -> Mapping[str, Any]:
         return MappingProxyType(dict(sorted(value.items())))
     except TypeError:
         return MappingProxyType(dict(value))  # mixed key types; the validator reports them
+
+
+def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:
+    """Return a field with a read-only mapping, which is empty by default."""
+    return field(factory=dict, kw_only=kw_only, converter=sealed, validator=validator, hash=False)
 
 
 def clip(output: str) -> str:

@@ -37,7 +37,6 @@ from catalog.values.limits import (
     CHECKS_MAX,
     check_address,
     check_extensions,
-    check_meta,
     check_name,
     check_number,
     check_numbers,
@@ -47,6 +46,7 @@ from catalog.values.limits import (
     check_tags,
     check_weight,
     floats,
+    mapping_field,
     sealed,
     strings,
 )
@@ -143,9 +143,7 @@ class Service:
     """The port at which the instance listens; 0: none."""
     tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
     """Labels by which consumers select instances."""
-    meta: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
+    meta: Mapping[str, str] = mapping_field()
     """Metadata for consumers."""
     checks: tuple[Check, ...] = field(default=(), converter=_checks)
     weights: Weights = field(default=EVEN, validator=instance_of(Weights))
@@ -163,9 +161,7 @@ class Service:
     """Empty for ordinary services. Consul's other kinds are stored, and have no effect."""
     terminating: bool = field(default=False, validator=instance_of(bool))
     """True while the instance is drained: it serves its present clients and gets no new ones."""
-    extensions: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_extensions, hash=False
-    )
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
     """JSON texts by name that an interface keeps with the service, such as Consul's `Proxy`. The
     registry stores them and never reads them."""
     create_index: int = field(default=0, eq=False)
@@ -211,20 +207,14 @@ class Node:
     name: str = field(validator=check_name)
     address: str = field(validator=check_address)
     """Empty for a node that is registered without one."""
-    meta: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
+    meta: Mapping[str, str] = mapping_field()
     role: Role = field(default=Role.CLIENT, validator=instance_of(Role))
     datacenter: str = field(default="dc1", validator=check_name)
     id: str = field(default="", validator=check_optional_name)
     """A UUID that the node keeps with its data; empty if it has none."""
-    tagged_addresses: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
+    tagged_addresses: Mapping[str, str] = mapping_field()
     """Other addresses by name: `wan` is the one for other data centres, if it differs."""
-    extensions: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_extensions, hash=False
-    )
+    extensions: Mapping[str, str] = mapping_field(check_extensions)
     """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)

@@ -17,14 +17,13 @@ from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
 from catalog.values.limits import (
-    check_meta,
     check_name,
     check_names,
     check_optional_name,
     check_tags,
     check_text,
     clip,
-    sealed,
+    mapping_field,
     seconds,
     strings,
 )
@@ -65,12 +64,8 @@ class QueryService:
     `_ip` the node with the client's address."""
     tags: tuple[str, ...] = field(default=(), converter=strings, validator=check_tags)
     """Tags that an instance must have. A tag with a leading `!` must be absent."""
-    node_meta: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
-    service_meta: Mapping[str, str] = field(
-        factory=dict, converter=sealed, validator=check_meta, hash=False
-    )
+    node_meta: Mapping[str, str] = mapping_field()
+    service_meta: Mapping[str, str] = mapping_field()
     ignore_check_ids: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
 
 

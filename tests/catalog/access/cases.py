@@ -12,7 +12,6 @@ from typing import Any
 from catalog import Behaviour, CheckState, Node, Service, Status, TtlCheck
 from catalog import requests as r
 from catalog.values import commands as c
-from catalog.values import transactions as t
 from catalog.values.access import DeleteRole
 from catalog.values.autopilot import Rules
 from catalog.values.model import Coordinate, Session
@@ -80,9 +79,9 @@ MARKS = {
 REMOVE_ONE = "service:write:sv-a|node:write:node-x"
 REMOVE_MINE = "service:write:sv-local|node:write:n1"
 STEPS: dict[str, list[Any]] = {
-    "": [t.ReadKey("ka"), t.ReadTree(), t.ReadNode("node-x"), t.ReadService("node-x", "one"),
-         t.ReadCheck("node-x", "own"), c.RegisterNode(NODE)],
-    "key:read:ka": [t.ExpectIndex("ka", 1), t.ExpectHolder("ka", ID), t.ExpectAbsent("ka")],
+    "": [c.ReadKey("ka"), c.ReadTree(), c.ReadNode("node-x"), c.ReadService("node-x", "one"),
+         c.ReadCheck("node-x", "own"), c.RegisterNode(NODE)],
+    "key:read:ka": [c.ExpectIndex("ka", 1), c.ExpectHolder("ka", ID), c.ExpectAbsent("ka")],
     "key:write:ka": [c.PutKey("ka", b""), c.DeleteKey("ka"), c.Acquire("ka", b"", ID),
                      c.Release("ka", b"", ID)],
     "key:write:ka*": [c.DeleteKey("ka", recurse=True)],

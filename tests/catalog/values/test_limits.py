@@ -51,7 +51,7 @@ MISTYPED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service("web", port=True), "Service.port must be an int"),
     (lambda: Service("web", tags="blue"), "several strings"),
     (lambda: Service("web", meta=[("k", "v")]), "a mapping"),  # type: ignore[arg-type]
-    (lambda: Service("web", meta={"k": 1}), "map str to str"),
+    (lambda: Service("web", meta={"k": 1}), "map str to str"),  # type: ignore[dict-item]
     (lambda: Service("web", meta={"k": "v", 1: "w"}), "map str"),  # type: ignore[dict-item]
     (lambda: Service("web", checks=["ttl"]), "must hold checks"),  # type: ignore[list-item]
     (lambda: TtlCheck("5s"), "a number of seconds"),
