@@ -157,8 +157,8 @@ def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age of a result ignores the time for which the client was paused."""
     take = Following._take
 
-    def sabotaged(following: Any, news: Any, *, asked: float) -> None:
-        take(following, evolve(news, held=inf), asked=asked)
+    def sabotaged(following: Any, news: Any, *, asked: float) -> bool:
+        return take(following, evolve(news, held=inf), asked=asked)
 
     patch.setattr(Following, "_take", sabotaged)
 
@@ -309,7 +309,7 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 )
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The server port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog.rpc.frames.STRICT", {})
+    patch.setattr("catalog.values.wire.STRICT", {})
 
 
 ROWS: dict[str, Row] = {

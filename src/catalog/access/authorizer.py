@@ -130,6 +130,8 @@ class Authorizer:
         """Answer a permitted request, without the parts that the caller may not read."""
         # The names of folders must come from the keys that remain after filtering.
         asked = replaced(request, separator="") if isinstance(request, Keys) else request
+        if isinstance(request, FollowMany) and request.push is not None:
+            asked = replaced(request, push=partial(self._push, facts, request))
         waits = bool(request.patience and request.REPEATABLE)
         result = await (self._wait(handler, asked) if waits else handler(asked))
         if waits or request.ANSWERER is Answerer.SERVER:
@@ -233,6 +235,11 @@ class Authorizer:
         )
         first = next(part for part in parts if not part.ok)
         return Applied(done.index, first.refusal, first.detail, parts)
+
+    async def _push(self, facts: Facts, request: FollowMany, found: FollowedNews) -> None:
+        """Pass on what the caller may read of a partial result, by its present permissions."""
+        assert request.push is not None, "the caller accepts partial results"
+        await request.push(self._permitted_news(found, facts, request, await self._caller(request)))
 
     def _permitted_news(
         self, found: FollowedNews, facts: Facts, request: FollowMany, caller: Caller

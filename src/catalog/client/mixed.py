@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-from catalog.client.multiplexer import SIGN_OF_LIFE_SECONDS, Request, Transport
+from catalog.client.multiplexer import SIGN_OF_LIFE_SECONDS, Receiver, Request, Transport
 from catalog.errors import CatalogError
-from catalog.requests import Ask, Consistency, Follow, GossipServices, KeyNews, Lookup, News
+from catalog.requests import Ask, Consistency, Follow, GossipServices, Lookup, News
 
 MERGED: Final = "merged"
 GOSSIP_ONLY: Final = "gossip-only"
@@ -39,10 +39,10 @@ class MixedTransport:
         self._pending: dict[trio.CancelScope, str] = {}
         """The requests that wait at a server, with the names of their services."""
 
-    async def follow(self, request: Request) -> News | KeyNews:
+    async def follow(self, request: Request, receiver: Receiver) -> None:
         """See `Transport.follow`."""
         if not isinstance(request, Follow):
-            return await self._raft.follow(request)
+            return await self._raft.follow(request, receiver)
         if not request.merged and not self._uses_gossip(request.name):
             with trio.CancelScope() as scope:
                 self._pending[scope] = request.name
@@ -52,19 +52,19 @@ class MixedTransport:
                         self._nursery.start_soon(self._watch, self._known)
                     if not self._known.is_set():
                         await self._known.wait()
-                    return await self._raft.follow(request)
+                    return await self._raft.follow(request, receiver)
                 finally:
                     del self._pending[scope]
-        return await self._look_up(request)
+        return await self._look_up(request, receiver)
 
-    def current(self, request: Request) -> float:
+    def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""
-        return self._raft.current(request)
+        return self._raft.current(receiver)
 
     def _uses_gossip(self, name: str) -> bool:
         return self._names is None or name in self._names
 
-    async def _look_up(self, request: Follow) -> News:
+    async def _look_up(self, request: Follow, receiver: Receiver) -> None:
         asked, wait = trio.current_time(), min(request.wait, SIGN_OF_LIFE_SECONDS)
         consistency = Consistency.DEFAULT if request.after is None else Consistency.STALE
         reply = await self._ask(
@@ -73,7 +73,8 @@ class MixedTransport:
             )
         )
         held = min(trio.current_time() - asked, wait)
-        return News(reply.value, reply.age, GOSSIP_ONLY if reply.cached else MERGED, held)
+        epoch = GOSSIP_ONLY if reply.cached else MERGED
+        receiver(News(reply.value, reply.age, epoch, held), asked=asked)
 
     async def _watch(self, known: trio.Event) -> None:
         after = None

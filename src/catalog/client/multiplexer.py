@@ -1,33 +1,42 @@
-"""Sends the `Follow` requests of all subscriptions of a client together, see `FollowMany`.
+"""Carries all subscriptions of a client in one stream of changes; see `FollowMany`.
 
-Idle subscriptions then cost almost nothing, however many there are: one request every few seconds
-says for all of them that the client and the server are in contact.
+The server pushes each change as a partial result of the client's poll. Idle subscriptions cost
+almost nothing, however many there are: one poll every few seconds says for all of them that the
+client and the server are in contact.
 """
 
 from __future__ import annotations
 
-from itertools import count
+from itertools import count, islice
 from math import inf
-from typing import Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 from uuid import uuid4
 
 import trio
 from attrs import define, field
 
 from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavailable
-from catalog.requests import Ask, Follow, FollowKeys, FollowMany, KeyNews, News
+from catalog.requests import Ask, Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 from catalog.values.limits import DURATION_SECONDS_MAX
 from catalog.values.unchecked import replaced
+from catalog.values.wire import unpacked
 from quorumkit.errors import first_error
 
 SIGN_OF_LIFE_SECONDS: Final = 5.0
 """The server answers after this time even without changes, as a keepalive."""
-IDLE_SECONDS: Final = 1.0
-"""Time without any request after which a session ends."""
 REQUESTS_MAX: Final = 1000
-"""New requests that are sent together."""
+"""New subscriptions that are sent together."""
 
 Request: TypeAlias = Follow | FollowKeys
+Position: TypeAlias = tuple[type[Request], str, int | None, float]
+"""The kind of a request, its service or prefix, and its fields `after` and `wait`."""
+
+
+class Receiver(Protocol):
+    """The function of a subscription that takes its changes."""
+
+    def __call__(self, news: Any, /, *, asked: float) -> bool:
+        """Take the answer to a request that was sent at `asked`; return whether to continue."""
 
 
 class Transport(Protocol):
@@ -36,47 +45,33 @@ class Transport(Protocol):
     wait: float
     """Seconds after which a request should return without news."""
 
-    async def follow(self, request: Request) -> News | KeyNews:
-        """Return the changes that a subscriber does not have, after waiting for some."""
+    async def follow(self, request: Request, receiver: Receiver) -> None:
+        """Give the receiver one or more consecutive answers; its errors are raised here."""
 
-    def current(self, request: Request) -> float:
-        """Return when a pending request was last known to have no result; `-inf`: never."""
+    def current(self, receiver: Receiver) -> float:
+        """Return when a waiting receiver was last known to lack no change; `-inf`: never."""
 
 
 class Direct:
-    """Sends each request by itself."""
+    """Sends one request for each answer."""
 
     wait = SIGN_OF_LIFE_SECONDS
 
     def __init__(self, ask: Ask) -> None:
         self._ask = ask
 
-    async def follow(self, request: Request) -> News | KeyNews:
+    async def follow(self, request: Request, receiver: Receiver) -> None:
         """See `Transport.follow`."""
-        return await self._ask(request)
+        asked = trio.current_time()
+        receiver(await self._ask(request), asked=asked)
 
-    def current(self, _request: Request) -> float:
+    def current(self, _receiver: Receiver) -> float:
         """See `Transport.current`."""
         return -inf
 
 
-@define(eq=False)
-class Pending:
-    """A request without a result, and the tasks that wait for it."""
-
-    number: int
-    request: Request
-    waiting: int = 0
-    accepted: float = inf
-    """When the server was known to have it."""
-    result: News | KeyNews | None = None
-    """`None` although `done` is set: the server was lost."""
-    denial: PermissionDenied | None = None
-    done: trio.Event = field(factory=trio.Event)
-
-
 class Multiplexer:
-    """Sends requests together; equal requests are sent once."""
+    """Sends subscriptions together; those at the same position share their changes."""
 
     wait = DURATION_SECONDS_MAX  # it gives a sign of life for all requests at once
 
@@ -85,163 +80,173 @@ class Multiplexer:
         self._nursery = nursery
         self._session: Session | None = None
 
-    async def follow(self, request: Request) -> News | KeyNews:
+    async def follow(self, request: Request, receiver: Receiver) -> None:
         """See `Transport.follow`."""
         session = self._session
         if session is None or session.ended:
             session = self._session = Session(self._ask)
             self._nursery.start_soon(session.run)
-        return await session.follow(request)
+        await session.follow(request, receiver)
 
-    def current(self, request: Request) -> float:
+    def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""
-        return -inf if self._session is None else self._session.current(request)
+        return -inf if self._session is None else self._session.current(receiver)
+
+
+@define(eq=False)
+class Feed:
+    """A subscription at the server, and the receivers that share it."""
+
+    number: int
+    position: Position
+    receivers: dict[Receiver, None] = field(factory=dict)
+    accepted: float = inf
+    """When the server was known to have it."""
+
+
+@define(eq=False)
+class Follower:
+    """A task that waits in `Session.follow`."""
+
+    feed: Feed
+    done: trio.Event = field(factory=trio.Event)
+    error: CatalogError | None = None
 
 
 class Session:
-    """The requests that one server has; it ends with the last of them, or with an error."""
+    """The subscriptions that one server has; it ends after the last of them, or with an error."""
 
     def __init__(self, ask: Ask) -> None:
         self.ended = False
-        self._error = "the client was closed"
         self._ask = ask
-        self._denial: CatalogError | None = None
         self._id = uuid4().hex
         self._numbers = count(1)
-        self._pending: dict[Request, Pending] = {}
-        self._by_number: dict[int, Pending] = {}
-        self._new: dict[int, Pending] = {}
-        """Requests that the server does not have yet, by number."""
+        self._feeds: dict[int, Feed] = {}
+        self._by_position: dict[Position, Feed] = {}
+        self._followers: dict[Receiver, Follower] = {}
+        self._new: dict[int, Request] = {}
+        """The subscriptions that the server does not have yet, by number."""
         self._cancelled: list[int] = []
         self._wakeup = trio.Event()
         """Set when there is something to send."""
         self._current = -inf
-        """When the server was last known to have no result for the pending requests."""
-        self._collecting = False
-        """True in the moment before a poll, with which new requests will leave."""
+        """When the server was last known to have no further changes."""
 
-    async def follow(self, request: Request) -> News | KeyNews:
-        """Return the result of a request."""
-        pending = self._pending.get(request)
-        if pending is None:
-            pending = self._pending[request] = Pending(next(self._numbers), request)
-            self._by_number[pending.number] = self._new[pending.number] = pending
-            if not self._collecting:
-                self._wakeup.set()
-        pending.waiting += 1
+    async def follow(self, request: Request, receiver: Receiver) -> None:
+        """See `Transport.follow`."""
+        subject = request.name if isinstance(request, Follow) else request.prefix
+        position = type(request), subject, request.after, request.wait
+        feed = self._by_position.get(position)
+        # A first state that is on its way may lack a write that this subscriber has made since.
+        if feed is None or (request.after is None and feed.number not in self._new):
+            feed = self._by_position[position] = Feed(next(self._numbers), position)
+            self._feeds[feed.number], self._new[feed.number] = feed, request
+            self._wakeup.set()
+        feed.receivers[receiver] = None
+        follower = self._followers[receiver] = Follower(feed)
         try:
-            await pending.done.wait()
+            await follower.done.wait()
         finally:
-            pending.waiting -= 1
-            if not pending.waiting and not pending.done.is_set():
-                self._remove(pending)
-                self._new.pop(pending.number, None)
-                if pending.accepted < inf:  # else `_exchange` cancels it, if it was sent
-                    self._cancelled.append(pending.number)
-                    self._wakeup.set()
-        if denial := pending.denial or (None if pending.result else self._denial):
-            raise type(denial)(str(denial))
-        if pending.result is None:
-            raise Unavailable(f"the server that has the subscriptions was lost: {self._error}")
-        return pending.result
+            if not follower.done.is_set():
+                self._release(receiver)
+        if follower.error is not None:
+            raise type(follower.error)(str(follower.error))
 
-    def current(self, request: Request) -> float:
+    def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""
-        pending = self._pending.get(request)
-        return self._current if pending and pending.accepted <= self._current else -inf
+        follower = self._followers.get(receiver)
+        return self._current if follower and follower.feed.accepted <= self._current else -inf
 
     async def run(self) -> None:
-        """Exchange requests and results until no request is left, or the server is lost."""
+        """Poll until no subscription is left, or the server is lost."""
+        error: CatalogError = Unavailable("the client was closed")
         try:
-            await self._exchange(0.0, first=True)
+            await self._subscribe(poll=1)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._send_during_polls)
-                while await self._has_requests():
-                    current = await self._exchange(SIGN_OF_LIFE_SECONDS)
-                    self._current = max(self._current, current)
+                nursery.start_soon(self._keep_subscribing)
+                for poll in count(2):
+                    await self._exchange(FollowMany(self._id, poll, wait=SIGN_OF_LIFE_SECONDS))
+                    if not self._feeds:
+                        break
                 self.ended = True
                 nursery.cancel_scope.cancel()
         except* CatalogError as group:
-            error = first_error(group)
-            self._error = str(error)
-            self._denial = error if isinstance(error, PermissionDenied | ServersNeeded) else None
+            cause = first_error(group)
+            if isinstance(cause, PermissionDenied | ServersNeeded):
+                error = cause
+            else:
+                error = Unavailable(f"the server that has the subscriptions was lost: {cause}")
         finally:
             self.ended = True
-            for pending in self._pending.values():
-                pending.done.set()
+            for receiver in list(self._followers):
+                self._release(receiver, error)
 
-    async def _has_requests(self) -> bool:
-        """Return whether there are any, after a moment in which subscriptions can send the next.
-
-        A subscription that got a result does that in its next step. All of these are done after two
-        steps of this task, so their requests leave together, with the next poll. The third step
-        lets their readers see the news first.
-        """
-        self._collecting = True
-        for _ in range(3):
-            await trio.lowlevel.checkpoint()
-        self._collecting = False
-        if not self._pending:
-            with trio.move_on_after(IDLE_SECONDS):
-                await self._wakeup.wait()
-        return bool(self._pending)
-
-    async def _send_during_polls(self) -> None:
-        """Send what cannot wait for the next poll."""
+    async def _keep_subscribing(self) -> None:
         while True:
             await self._wakeup.wait()
             self._wakeup = trio.Event()
-            if not self._collecting and (self._new or self._cancelled):
-                await self._exchange(0.0)
+            while self._new or self._cancelled:
+                await self._subscribe(poll=0)
 
-    async def _exchange(self, wait: float, *, first: bool = False) -> float:
-        """Send new requests, and hand out results after waiting for some.
-
-        Returns:
-            The time at which the requests without a result were known to have none.
-
-        """
-        new = [self._new.pop(number) for number in list(self._new)[:REQUESTS_MAX]]
-        if self._new:
-            self._wakeup.set()
+    async def _subscribe(self, *, poll: int) -> None:
+        """Tell the server which subscriptions have started and which have ended."""
+        new = {number: self._new.pop(number) for number in list(islice(self._new, REQUESTS_MAX))}
+        services = tuple((key, one) for key, one in new.items() if isinstance(one, Follow))
+        prefixes = tuple((key, one) for key, one in new.items() if isinstance(one, FollowKeys))
         cancelled, self._cancelled = tuple(self._cancelled), []
+        await self._exchange(FollowMany(self._id, poll, services, prefixes, cancelled))
+        for feed in filter(None, map(self._feeds.get, new)):
+            feed.accepted = trio.current_time()
+
+    async def _exchange(self, request: FollowMany) -> None:
         asked = trio.current_time()
-        answer = await self._ask(
-            FollowMany(
-                self._id,
-                first=first,
-                services=tuple(
-                    (one.number, one.request) for one in new if type(one.request) is Follow
-                ),
-                prefixes=tuple(
-                    (one.number, one.request) for one in new if type(one.request) is FollowKeys
-                ),
-                cancelled=cancelled,
-                wait=wait,
-            )
-        )
+
+        async def push(result: object) -> None:
+            self._take(unpacked(result), asked)
+
+        self._take(await self._ask(replaced(request, push=push)), asked)
+
+    def _take(self, answer: FollowedNews, asked: float) -> None:
         if not answer.known:
-            raise Unavailable("another server answers now, which does not have the subscriptions")
+            raise Unavailable("another server answers now, or an answer was lost")
         # The answer has aged in transit, or while this process was paused. Only the time that the
         # server held the request is known, so count all the rest as the return trip.
-        now = trio.current_time()
-        for one in new:
-            one.accepted = asked if wait else now
-            if one.number not in self._by_number:
-                self._cancelled.append(one.number)
-        arrived = min(asked + answer.held, now)
-        results: tuple[tuple[int, News | KeyNews], ...] = (*answer.services, *answer.prefixes)
+        answered = min(asked + answer.held, trio.current_time())
+        results: tuple[tuple[int, News | KeyNews], ...] = answer.services + answer.prefixes
         for number, news in results:
-            if (pending := self._by_number.get(number)) is not None:
-                self._remove(pending)
-                pending.result = replaced(news, age=news.age + now - arrived, held=inf)
-                pending.done.set()
+            if number in self._feeds:
+                self._deliver(self._feeds[number], news, answered)
         for number, reason in answer.denied:
-            if (pending := self._by_number.get(number)) is not None:
-                self._remove(pending)
-                pending.denial = PermissionDenied(reason)
-                pending.done.set()
-        return arrived - answer.age
+            if number in self._feeds:
+                for receiver in list(self._feeds[number].receivers):
+                    self._release(receiver, PermissionDenied(reason))
+        self._current = max(self._current, answered - answer.age)
 
-    def _remove(self, pending: Pending) -> None:
-        del self._pending[pending.request], self._by_number[pending.number]
+    def _deliver(self, feed: Feed, news: News | KeyNews, answered: float) -> None:
+        """Move a feed forward. If another one is there already, its receivers will join that."""
+        self._forget_position(feed)
+        feed.position = (*feed.position[:2], news.update.index, Multiplexer.wait)
+        redundant = self._by_position.setdefault(feed.position, feed) is not feed
+        for receiver in list(feed.receivers):
+            try:
+                if not receiver(news, asked=answered) or redundant:
+                    self._release(receiver)
+            except CatalogError as error:
+                self._release(receiver, error)
+
+    def _release(self, receiver: Receiver, error: CatalogError | None = None) -> None:
+        """End a call of `follow`, and cancel its feed if no other receiver needs it."""
+        follower = self._followers.pop(receiver)
+        follower.error, feed = error, follower.feed
+        follower.done.set()
+        del feed.receivers[receiver]
+        if not feed.receivers:
+            self._forget_position(feed)
+            del self._feeds[feed.number]
+            if self._new.pop(feed.number, None) is None:
+                self._cancelled.append(feed.number)
+                self._wakeup.set()
+
+    def _forget_position(self, feed: Feed) -> None:
+        if self._by_position.get(feed.position) is feed:
+            del self._by_position[feed.position]

@@ -1,9 +1,8 @@
 """Subscriptions: the current state first, then each change, without gaps across reconnections.
 
-A subscription repeats one question: what has changed since index i? It puts each answer into its
-copy (`catalog.client.cache`) before it asks again. So servers never have more than one answer under
-way to a subscriber, and changes that happen meanwhile come together in the next one. Any server can
-continue, because the question contains the index.
+A subscription asks for the changes after the index of its copy (`catalog.client.cache`), and puts
+each answer into that copy. After an error it asks again. Any server can continue, because the
+request contains the index.
 
 If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
 the whole state again.
@@ -62,8 +61,6 @@ class Following(ABC, Generic[V, C, N]):
         self.connected = False
         """True if the last request was answered."""
         self._transport = transport
-        self._request: Follow | FollowKeys | None = None
-        """The pending request."""
         self._waiting_max = waiting_max
         self._copy = cache
         self._epoch: str | None = None
@@ -102,8 +99,8 @@ class Following(ABC, Generic[V, C, N]):
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
         contact = self._copy.contact
-        if self._request is not None and self.known:
-            contact = max(contact, self._transport.current(self._request))
+        if self.known:
+            contact = max(contact, self._transport.current(self._take))
         return trio.current_time() - contact
 
     def __aiter__(self) -> Self:
@@ -146,11 +143,8 @@ class Following(ABC, Generic[V, C, N]):
         after = None if self._epoch is None else self._copy.index
         # After an error, an answer without news is needed at once: it proves that there is contact.
         wait = self._transport.wait if self.connected else INTERVAL_SECONDS_MIN
-        asked = trio.current_time()
-        self._request = self._next(after, wait)
         try:
-            answer: Any = await self._transport.follow(self._request)
-            self._take(answer, asked=asked)
+            await self._transport.follow(self._next(after, wait), self._take)
         except CatalogError as error:
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
@@ -159,14 +153,9 @@ class Following(ABC, Generic[V, C, N]):
                 self._wakeup.set()
             self.connected = False
             await trio.sleep(next(self._pauses))
-        else:
-            if not self.connected:
-                self._pauses = pauses(*RETRY_SECONDS, self._random)
-            self.connected, self._denial = True, None
-        finally:
-            self._request = None
 
-    def _take(self, news: N, *, asked: float) -> None:
+    def _take(self, news: N, *, asked: float) -> bool:
+        """See `catalog.client.multiplexer.Receiver`."""
         first = self._epoch is None
         if not first and news.epoch not in (self._epoch, MERGED, GOSSIP_ONLY):
             self._copy.reset()
@@ -181,6 +170,10 @@ class Following(ABC, Generic[V, C, N]):
             self._start_anew()
         else:
             self._hand_out(changes)
+        if not self.connected:
+            self._pauses = pauses(*RETRY_SECONDS, self._random)
+        self.connected, self._denial = True, None
+        return not self._alone
 
     def _hand_out(self, changes: list[C]) -> None:
         if self._anew or not changes:

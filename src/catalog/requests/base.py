@@ -29,12 +29,15 @@ from catalog.values.limits import check_optional_name
 
 __all__ = [
     "CALLER_ADDRESS",
+    "PUSHES_MAX",
     "REQUESTS",
     "Answerer",
     "Ask",
     "Blocking",
     "Handler",
+    "Push",
     "Request",
+    "Streaming",
     "T_co",
     "answers",
     "handlers_of",
@@ -104,6 +107,25 @@ class Blocking:
     def patience(self) -> float:
         """See `Request.patience`."""
         return 0.0 if self.after is None else self.wait
+
+
+Push: TypeAlias = Callable[[Any], Awaitable[None]]
+"""Takes a partial result, which is `Packed` if another agent has sent it. If the call is
+cancelled, the result was not taken."""
+
+PUSHES_MAX: Final = 256
+"""The partial results of one request. This limits what can wait for a slow caller."""
+
+
+class Streaming:
+    """Marks a request whose handler may send partial results before it returns the last one.
+
+    They have the type of the result, and arrive in order. The field `push` is not encoded: each
+    agent on the way replaces it by a function that writes to its caller's connection.
+    """
+
+    __slots__ = ()
+    push: Push | None
 
 
 class Ask(Protocol):

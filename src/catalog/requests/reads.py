@@ -2,20 +2,21 @@
 
 Each read has the same options (`Read`): how current the result must be, and whether to wait for a
 change. Each result has the same form (`Reply`): the value, the index to wait after, and its age.
-Subscriptions send `Follow` or `FollowKeys` repeatedly.
+Subscriptions use `Follow`, `FollowKeys` and `FollowMany`.
 """
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from math import inf
 from typing import Any, Final, Generic
 
 from attrs import field, frozen
 from attrs.validators import in_, instance_of, optional
 
 from catalog.access.needs import FILTERED, READ, Facts, Need, Needs, filtered, need
-from catalog.requests.base import Answerer, Blocking, Request, T_co, request
+from catalog.requests.base import Answerer, Blocking, Push, Request, Streaming, T_co, request
 from catalog.values.limits import (
     check_index,
     check_interval,
@@ -387,43 +388,44 @@ class FollowKeys(Blocking, Request[KeyNews]):
 class FollowedNews:
     """The result of `FollowMany`."""
 
-    services: tuple[tuple[int, News], ...]
-    """Results of `Follow` requests, by the caller's numbers."""
-    prefixes: tuple[tuple[int, KeyNews], ...]
-    """Results of `FollowKeys` requests."""
-    known: bool
-    """False if the server does not have the requests that were sent before: send them again."""
-    age: float
-    """See `Answer.age`; for the requests without a result."""
-    held: float
+    services: tuple[tuple[int, News], ...] = ()
+    """The changes of services, by the caller's numbers."""
+    prefixes: tuple[tuple[int, KeyNews], ...] = ()
+    """The changes of keys."""
+    known: bool = True
+    """False if the server cannot continue this session: start a new one."""
+    age: float = inf
+    """See `Answer.age`; it applies to the subscriptions without changes."""
+    held: float = 0.0
     """See `News.held`."""
     denied: tuple[tuple[int, str], ...] = ()
-    """The requests that the token does not permit, with the reasons. The others are answered."""
+    """The subscriptions that the token does not permit, with the reasons. The others continue."""
 
 
 @request(needs=FILTERED)
 @frozen
-class FollowMany(Request[FollowedNews]):
-    """Send `Follow` and `FollowKeys` requests together, and wait for the results of any.
+class FollowMany(Streaming, Request[FollowedNews]):
+    """Add and cancel the subscriptions of a session, or poll for the changes of all of them.
 
-    The server keeps a request until it has returned a result, or for a minute after the last
-    `FollowMany` with this ID. So any number of idle subscriptions takes one small request at a
-    time. It ignores the field `wait` of the requests, unless that is the shortest possible time:
-    then it returns the present state.
+    The server remembers up to which index it has sent each subscription. It keeps the session for a
+    minute after its last request. It ignores the field `wait` of a subscription, unless that is the
+    shortest possible time: then the first result is sent even without a change.
     """
 
     id: str = field(validator=check_name)
-    """Chosen at random by the caller."""
-    first: bool = False
-    """True for the first request with this ID."""
+    """The session's ID, chosen at random by the caller."""
+    poll: int = 0
+    """The number of this poll, from 1. 0: only add and cancel subscriptions. The server refuses a
+    repeated poll, because the results of the first attempt may have been lost."""
     services: tuple[tuple[int, Follow], ...] = ()
-    """New requests, with numbers chosen by the caller."""
+    """New subscriptions, with numbers chosen by the caller."""
     prefixes: tuple[tuple[int, FollowKeys], ...] = ()
     cancelled: tuple[int, ...] = ()
-    """Numbers of requests that no longer need a result."""
+    """The numbers of subscriptions that have ended."""
     wait: float = field(default=0.0, converter=seconds)
-    """Seconds after which a result without any news is returned, as a sign of life. 0: return only
-    the results of new requests."""
+    """Seconds after which the poll ends, with or without changes."""
+    push: Push | None = field(default=None, init=False, eq=False, repr=False)
+    """See `Streaming`. Without it, a poll ends with the first change."""
 
     @property
     def patience(self) -> float:

@@ -20,7 +20,7 @@ from attrs import define, field
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
-from catalog.requests import Request
+from catalog.requests import PUSHES_MAX, Request, Streaming
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
 from catalog.rpc.errors import ConnectionLost, Unreachable, raised
 from catalog.rpc.frames import (
@@ -33,6 +33,7 @@ from catalog.rpc.frames import (
     Failure,
     Frame,
     Hello,
+    Partial,
     Ping,
     Result,
 )
@@ -40,6 +41,7 @@ from catalog.values.wire import Packed, dumps, unpacked
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
+from quorumkit.wakeup import Wakeup
 
 log = logging.getLogger("catalog")
 
@@ -103,9 +105,19 @@ class PendingCall:
     """A request that waits for its answer."""
 
     deadline: float
-    answered: trio.Event = field(factory=trio.Event)
+    partials_left: int
+    """The number of partial results that the agent may still send."""
+    partials: list[bytes] = field(factory=list)
+    ended: bool = False
     frame: Result | Failure | None = None
-    """`None` although `answered` is set: the connection ended, or the deadline has passed."""
+    """`None` although the call has ended: the connection ended, or the deadline has passed."""
+    wakeup: Wakeup = field(factory=Wakeup)
+
+    def end(self, frame: Result | Failure | None = None) -> None:
+        """Wake the caller for the last time."""
+        if not self.ended:
+            self.ended, self.frame = True, frame
+            self.wakeup.wake()
 
 
 class Connection:
@@ -144,13 +156,16 @@ class Connection:
             return 0.0
         return trio.current_time() - max(self._channel.heard, self._began)
 
-    async def call(self, method: str, body: bytes, *, no_forward: bool, patience: float) -> bytes:
-        """Return the body of the answer; raise `ConnectionLost`, or the error that was answered."""
+    async def call(
+        self, request: Request[Any], body: bytes, *, no_forward: bool, patience: float
+    ) -> Packed:
+        """Send a request, whose encoding is `body`; see `Connections.fetch`."""
+        push = request.push if isinstance(request, Streaming) else None
         number = next(self._numbers)
         now = trio.current_time()
         if not self._pending:
             self._began = now
-        pending = self._pending[number] = PendingCall(now + patience)
+        pending = self._pending[number] = PendingCall(now + patience, PUSHES_MAX if push else 0)
         if patience < PING_SECONDS:
             self._timer.deadline = min(self._timer.deadline, pending.deadline)
         sent = False
@@ -158,10 +173,16 @@ class Connection:
             if self._channel.full:
                 with trio.move_on_at(pending.deadline):
                     await self._channel.room()
-            if not (self._channel.full or self.ended.is_set() or pending.answered.is_set()):
-                self._channel.put(Call(number, method, no_forward, body))
+            if not (self._channel.full or self.ended.is_set() or pending.ended):
+                self._channel.put(
+                    Call(number, type(request).__name__, no_forward, body, bool(push))
+                )
                 sent = True
-                await pending.answered.wait()
+                while pending.partials or not pending.ended:
+                    if push and pending.partials:
+                        await push(Packed(pending.partials.pop(0), request.RESULT))
+                    else:
+                        await pending.wakeup.wait()
         finally:
             del self._pending[number]
             self._used = trio.current_time()
@@ -173,7 +194,7 @@ class Connection:
             raise Unreachable(f"the agent at {self._address} takes no requests; nothing was sent")
         match pending.frame:
             case Result():
-                return pending.frame.body
+                return Packed(pending.frame.body, request.RESULT)
             case Failure(_, code, text):
                 raise raised(code, text)
             case None:
@@ -202,7 +223,7 @@ class Connection:
             self._retired = True
             self.ended.set()
             for pending in self._pending.values():
-                pending.answered.set()
+                pending.end()
             with trio.CancelScope(shield=True):
                 await self._channel.close()
 
@@ -213,7 +234,7 @@ class Connection:
             wake = now + PING_SECONDS
             for pending in self._pending.values():
                 if pending.deadline <= now:
-                    pending.answered.set()
+                    pending.end()
                 elif pending.deadline < wake:
                     wake = pending.deadline
             with trio.move_on_at(wake) as self._timer:
@@ -224,12 +245,19 @@ class Connection:
                 self._channel.put(Ping(0))
 
     def _take(self, frame: Frame) -> None:
-        if not isinstance(frame, (Result, Failure)):
+        if not isinstance(frame, (Result, Partial, Failure)):
             raise ProtocolError(f"the agent sent a {type(frame).__name__} instead of an answer")
         pending = self._pending.get(frame.id)  # absent: the caller gave up
-        if pending is not None and not pending.answered.is_set():
-            pending.frame = frame
-            pending.answered.set()
+        if pending is None or pending.ended:
+            return
+        if not isinstance(frame, Partial):
+            pending.end(frame)
+        elif pending.partials_left:
+            pending.partials_left -= 1
+            pending.partials.append(frame.body)
+            pending.wakeup.wake()
+        else:
+            raise ProtocolError("the agent sent more partial results than the call accepts")
 
 
 class SocketConnections(Connections):
@@ -269,9 +297,7 @@ class SocketConnections(Connections):
         """See `Connections.fetch`."""
         body = dumps(request, bytes_max=CALL_BYTES_MAX - 1024)
         connection = await self._connect(address)
-        name = type(request).__name__
-        answer = await connection.call(name, body, no_forward=no_forward, patience=patience)
-        return Packed(answer, request.RESULT)
+        return await connection.call(request, body, no_forward=no_forward, patience=patience)
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address has ended; return at once if there is none."""

@@ -1,25 +1,25 @@
-"""The format of requests between agents: frames that contain CBOR arrays.
+"""The format of requests between agents.
 
-    length u32, big-endian · [kind, field, ...]
+All frames have the same layout, in big-endian order:
+
+    length u32 · kind u8 · flags u8 · number i64 · length of the label u16 · label · body
 
 A connection starts with the four bytes `CAT1` and a `Hello` in each direction; the caller waits for
 the other's before it continues. Then it sends a `Call` for each request, and a `Cancel` if it no
 longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any order.
-The caller numbers its calls. `catalog.requests` and `catalog.values.wire` define the contents of
-the bodies.
+`Partial` results may precede it if the call accepts them. The caller numbers its calls.
+`catalog.requests` and `catalog.values.wire` define the contents of the bodies, which are CBOR.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from struct import Struct
+from typing import Final, TypeAlias, assert_never
 
-import cbor2
 from attrs import define
 
 from catalog.errors import ProtocolError
 from catalog.values.wire import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
-from quorumkit.strict_cbor import STRICT
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
@@ -29,6 +29,11 @@ CALL_BYTES_MAX: Final = COMMAND_BYTES_MAX + 4096
 ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX + 4096
 """Size of a frame to a caller."""
 LENGTH_BYTES: Final = 4
+HEADER: Final = Struct(">BBqH")
+HELLO, CALL, CANCEL, RESULT, FAILURE, PING, PARTIAL = range(7)
+"""The kinds of frames."""
+NO_FORWARD, ACCEPTS_PARTIAL = 1, 2
+"""The flags of a call."""
 
 
 @define
@@ -52,6 +57,7 @@ class Call:
     no_forward: bool
     """True if the agent must not forward the request."""
     body: bytes
+    accepts_partial: bool = False
 
 
 @define
@@ -77,6 +83,14 @@ class Result:
 
 
 @define
+class Partial:
+    """A result of a call that continues; see `catalog.requests.Streaming`."""
+
+    id: int
+    body: bytes
+
+
+@define
 class Failure:
     """A call failed."""
 
@@ -86,48 +100,69 @@ class Failure:
     text: str
 
 
-Frame: TypeAlias = Hello | Call | Cancel | Ping | Result | Failure
-
-KINDS: Final[Mapping[int, tuple[type[Any], tuple[type, ...]]]] = {
-    0: (Hello, (int, str, str)),
-    1: (Call, (int, str, bool, bytes)),
-    2: (Cancel, (int,)),
-    3: (Result, (int, bytes)),
-    4: (Failure, (int, str, str)),
-    5: (Ping, (int,)),
-}
-"""For each kind of frame, the types of its fields in order."""
-NUMBERS: Final = {cls: number for number, (cls, _) in KINDS.items()}
+Frame: TypeAlias = Hello | Call | Cancel | Ping | Result | Partial | Failure
 
 
 def encode(frame: Frame) -> bytes:
     """Return a frame with its length in front."""
-    fields = [getattr(frame, name) for name in frame.__match_args__]
-    body = cbor2.dumps([NUMBERS[type(frame)], *fields])
-    return len(body).to_bytes(LENGTH_BYTES, "big") + body
+    match frame:
+        case Result():
+            return _pack(RESULT, frame.id, "", frame.body)
+        case Call():
+            flags = NO_FORWARD * frame.no_forward | ACCEPTS_PARTIAL * frame.accepts_partial
+            return _pack(CALL, frame.id, frame.method, frame.body, flags)
+        case Partial():
+            return _pack(PARTIAL, frame.id, "", frame.body)
+        case Failure():
+            return _pack(FAILURE, frame.id, frame.code, frame.text.encode(errors="replace"))
+        case Cancel():
+            return _pack(CANCEL, frame.id, "", b"")
+        case Ping():
+            return _pack(PING, frame.id, "", b"")
+        case Hello():
+            return _pack(HELLO, frame.version, frame.cluster, frame.name.encode())
+        case _:
+            assert_never(frame)
 
 
-def decode(body: bytes) -> Frame:
-    """Return the frame in `body`.
+def _pack(kind: int, number: int, label: str, body: bytes, flags: int = 0) -> bytes:
+    encoded = label.encode()
+    header = HEADER.pack(kind, flags, number, len(encoded)) + encoded
+    return (len(header) + len(body)).to_bytes(LENGTH_BYTES, "big") + header + body
 
-    Raises:
-        ProtocolError: there is no frame, or more than that.
 
-    """
+def decode(data: bytes) -> Frame:
+    """Return the frame in `data`, which follows its length; raise `ProtocolError` if invalid."""
+    if len(data) < HEADER.size:
+        raise ProtocolError("a frame is shorter than its header")
+    kind, flags, number, label_bytes = HEADER.unpack_from(data)
+    start = HEADER.size + label_bytes
+    if start > len(data):
+        raise ProtocolError("a frame is shorter than its label")
+    if flags & ~(NO_FORWARD | ACCEPTS_PARTIAL):
+        raise ProtocolError(f"a frame has unknown flags: {flags:#x}")
     try:
-        array = cbor2.loads(body, max_depth=1, **STRICT)
-    except Exception as error:
-        # The decoder raises many kinds of errors for invalid input.
-        raise ProtocolError(f"a frame is not valid CBOR: {error!r:.200}") from error
-    if not isinstance(array, list) or not array or type(array[0]) is not int:
-        raise ProtocolError("a frame must be an array that starts with a number")
-    cls, types = KINDS.get(array[0], (None, ()))
-    if cls is None:
-        raise ProtocolError(f"there is no frame of kind {array[0]}")
-    if tuple(map(type, array[1:])) != types:
-        raise ProtocolError(f"the fields of a {cls.__name__} frame are of the wrong types")
-    frame: Frame = cls(*array[1:])
-    return frame
+        return _frame_of(kind, number, data[HEADER.size : start].decode(), data[start:], flags)
+    except UnicodeDecodeError as error:
+        raise ProtocolError("a text in a frame is not UTF-8") from error
+
+
+def _frame_of(kind: int, number: int, label: str, body: bytes, flags: int) -> Frame:
+    if kind == RESULT:
+        return Result(number, body)
+    if kind == CALL:
+        return Call(number, label, flags & NO_FORWARD != 0, body, flags & ACCEPTS_PARTIAL != 0)
+    if kind == PARTIAL:
+        return Partial(number, body)
+    if kind == FAILURE:
+        return Failure(number, label, body.decode())
+    if kind == CANCEL:
+        return Cancel(number)
+    if kind == PING:
+        return Ping(number)
+    if kind == HELLO:
+        return Hello(number, label, body.decode())
+    raise ProtocolError(f"there is no frame of kind {kind}")
 
 
 class FrameReader:

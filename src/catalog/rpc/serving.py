@@ -11,18 +11,16 @@ Requests for another data centre, which may be out of reach, count as such.
 from __future__ import annotations
 
 import logging
-import types
 from collections import Counter
-from collections.abc import Callable, Coroutine, Generator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import trio
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
-from catalog.errors import Busy, CatalogError, ProtocolError
-from catalog.requests import CALLER_ADDRESS, REQUESTS, Join, Request
+from catalog.errors import Busy, ProtocolError
+from catalog.requests import CALLER_ADDRESS, REQUESTS, Join, Request, Streaming
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
@@ -34,9 +32,12 @@ from catalog.rpc.frames import (
     Failure,
     Frame,
     Hello,
+    Partial,
     Ping,
     Result,
 )
+from catalog.rpc.workers import Workers
+from catalog.values.unchecked import replaced
 from catalog.values.wire import Packed, dumps, loads
 from quorumkit.errors import first_error
 from quorumkit.listeners import plain_host
@@ -52,8 +53,6 @@ WAITING_MAX = 16_384
 """Active requests on one connection that may wait for a change."""
 WAITING_TOTAL_MAX = 131_072
 """The same for all connections together: about 1.3 GB, at 10 kB each."""
-FRAMES_PER_STEP = 32
-"""Requests of one connection that are decoded before other tasks get a turn."""
 GREETING_SECONDS_MAX = 5.0
 IDLE_SECONDS_MAX = 300.0
 """A connection that is idle for this time is closed."""
@@ -66,10 +65,6 @@ TLS_REQUIRED = (
 )
 HELLO_BYTES_MAX = 1024
 """Size of the handshake of a caller that should use TLS and does not."""
-
-
-Admitted: TypeAlias = tuple[Call, Request[Any], trio.CancelScope]
-"""A call that is to be answered, with its request and the scope that `Cancel` cancels."""
 
 
 class Answer(Protocol):
@@ -237,30 +232,15 @@ class Calls:
     def start(self) -> None:
         """Accept calls; cancel the nursery when the caller disconnects, or is idle for too long."""
         self._nursery.start_soon(self._end_if_idle)
-        self._start_reader()
+        Workers(self._nursery, self._receive, self._take).start()
 
-    def _start_reader(self) -> None:
-        self._nursery.start_soon(self._read, name="catalog.rpc.serving")
-
-    async def _read(self) -> None:
-        """Read and answer calls. If one has to wait, it keeps this task, and a new task reads.
-
-        Heartbeats and stale reads never wait, and cost less than starting a task would.
-        """
-        while True:
+    async def _receive(self) -> list[Frame]:
+        if self._channel.full:
             await self._channel.room()
-            frames = await self._channel.receive()
-            if not frames:
-                self._nursery.cancel_scope.cancel()
-                return
-            calls = list(filter(None, map(self._take, frames[:FRAMES_PER_STEP])))
-            for at in range(FRAMES_PER_STEP, len(frames), FRAMES_PER_STEP):
-                await trio.lowlevel.checkpoint()
-                calls += filter(None, map(self._take, frames[at : at + FRAMES_PER_STEP]))
-            for call in calls[1:]:
-                self._nursery.start_soon(self._answer, *call)
-            if calls and await _run_noting_suspension(self._answer(*calls[0]), self._start_reader):
-                return
+        frames = await self._channel.receive()
+        if not frames:
+            self._nursery.cancel_scope.cancel()
+        return frames
 
     async def _end_if_idle(self) -> None:
         while True:
@@ -269,32 +249,45 @@ class Calls:
             if idle >= IDLE_SECONDS_MAX and not self._under_way:
                 self._nursery.cancel_scope.cancel()
 
-    def _take(self, frame: Frame) -> Admitted | None:
+    async def _take(self, frame: Frame, scope: trio.CancelScope) -> None:
         match frame:
             case Call():
-                return self._begin(frame)
+                await self._answer(frame, scope)
             case Ping(number):
                 self._channel.put(Result(number, b""))
             case Cancel(number):
-                if (scope := self._under_way.get(number)) is not None:
-                    scope.cancel()
+                if number in self._under_way:
+                    self._under_way[number].cancel()
             case _:
                 raise ProtocolError(f"a caller does not send {type(frame).__name__} frames")
-        return None
 
-    def _begin(self, call: Call) -> Admitted | None:
+    async def _answer(self, call: Call, scope: trio.CancelScope) -> None:
         if call.id in self._under_way:
             raise ProtocolError(f"two calls have the number {call.id}")
-        scope = trio.CancelScope()
         try:
             request = _request_of(call)
             leaves = request.datacenter not in ("", self._datacenter)
             self._admit(call.id, scope, waits=leaves or request.patience > 0)
-        except CatalogError as error:
-            self._channel.put(Failure(call.id, *fault_of(error)))
-            return None
-        self._under_way[call.id] = scope
-        return call, request, scope
+            self._under_way[call.id] = scope
+            if call.accepts_partial and isinstance(request, Streaming):
+                request = replaced(request, push=partial(self._send, Partial, call.id, request))
+            result = await self._answer_request(request, no_forward=call.no_forward)
+            await self._send(Result, call.id, request, result)
+        except Exception as error:  # noqa: BLE001 - whatever it is, the caller is told
+            self._channel.put(_failure(call, error))
+        finally:
+            self._under_way.pop(call.id, None)
+            if call.id in self._waiting:
+                self._waiting.remove(call.id)
+                self._waiting_in_all.release_on_behalf_of(scope)
+
+    async def _send(
+        self, kind: type[Result | Partial], number: int, request: Request[Any], result: Any
+    ) -> None:
+        if self._channel.full:
+            await self._channel.room()  # limits the encoded answers that wait
+        body = result.data if isinstance(result, Packed) else dumps(result, request.RESULT)
+        self._channel.put(kind(number, body))
 
     def _admit(self, number: int, scope: trio.CancelScope, *, waits: bool) -> None:
         """Raise `Busy` if there are too many active requests."""
@@ -311,45 +304,13 @@ class Calls:
             raise Busy(f"{most} requests wait for news at this agent; ask another") from None
         self._waiting.add(number)
 
-    async def _answer(self, call: Call, request: Request[Any], scope: trio.CancelScope) -> None:
-        try:
-            with scope:
-                frame = await self._handle(call, request)
-                self._channel.put(frame)
-        finally:
-            del self._under_way[call.id]
-            if call.id in self._waiting:
-                self._waiting.remove(call.id)
-                self._waiting_in_all.release_on_behalf_of(scope)
 
-    async def _handle(self, call: Call, request: Request[Any]) -> Result | Failure:
-        try:
-            answer = await self._answer_request(request, no_forward=call.no_forward)
-            await self._channel.room()  # limits the encoded answers that wait
-            if isinstance(answer, Packed):
-                return Result(call.id, answer.data)
-            return Result(call.id, dumps(answer, request.RESULT))
-        except Exception as error:  # noqa: BLE001 - the caller gets any error
-            try:
-                return Failure(call.id, *fault_of(error))
-            except LookupError:
-                log.exception("a request of kind %s failed", call.method)
-                return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
-
-
-@types.coroutine
-def _run_noting_suspension(
-    work: Coroutine[Any, Any, None], on_wait: Callable[[], None]
-) -> Generator[Any, Any, bool]:
-    """Await `work`, and call `on_wait` before it first suspends; return whether it did."""
-    waited = False
-    with suppress(StopIteration):
-        to_trio = work.send(None)
-        waited = True
-        on_wait()
-        while True:
-            to_trio = work.send((yield to_trio))  # trio sends errors too; it never throws them
-    return waited
+def _failure(call: Call, error: Exception) -> Failure:
+    try:
+        return Failure(call.id, *fault_of(error))
+    except LookupError:
+        log.exception("a request of kind %s failed", call.method)
+        return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
 
 
 def _request_of(call: Call) -> Request[Any]:

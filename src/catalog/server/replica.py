@@ -133,9 +133,9 @@ class Replica:
             return False  # without a leader this replica may just be behind
         return index > self.registry.applied
 
-    def news(self, request: Follow | FollowKeys) -> News | KeyNews:
-        """Return the changes that a subscriber does not have, which may be none."""
-        registry, after = self.registry, request.after
+    def news(self, request: Follow | FollowKeys, after: int | None) -> News | KeyNews:
+        """Return the changes of a subscription after an index, which may be none."""
+        registry = self.registry
         if isinstance(request, FollowKeys):
             return KeyNews(registry.key_update(request.prefix, after), self.age, self.epoch)
         if after is None:
@@ -147,13 +147,13 @@ class Replica:
         """Return the changes that a subscriber does not have, after waiting for some."""
         begun = trio.current_time()
         await self.prepare_subscriber(new=request.after is None)
-        news = self.news(request)
+        news = self.news(request, request.after)
         if not news.size:
             with trio.move_on_after(request.wait):
                 while not news.size:
                     await self.registry.wait_change(topic_of(request))
-                    news = self.news(request)
-            news = self.news(request)
+                    news = self.news(request, request.after)
+            news = self.news(request, request.after)
         return replaced(news, held=trio.current_time() - begun)
 
 

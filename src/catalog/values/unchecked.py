@@ -50,7 +50,8 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
     def structure(data: Any, _: Any) -> Any:
         if not hooks:  # not earlier: a class may refer to itself
             for field in attrs.fields(attrs.resolve_types(kind)):
-                hooks[field.name] = converter.get_structure_hook(field.type), field.type
+                if field.init:  # the others are not encoded
+                    hooks[field.name] = converter.get_structure_hook(field.type), field.type
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
         for name, plain in data.items():

@@ -113,9 +113,9 @@ REQUESTS: dict[str, list[r.Request[Any]]] = {
     ],
     "key:read:ka": [r.Get("ka"), r.Get("ka", after=1)],
     "key:read:ka*": [r.FollowKeys("ka", None),
-                     r.FollowMany("a", True, prefixes=((1, r.FollowKeys("ka", None)),))],
+                     r.FollowMany("a", 1, prefixes=((1, r.FollowKeys("ka", None)),))],
     "service:read:sv-a node:read:*": [r.Follow("sv-a", None),
-                                      r.FollowMany("b", True, ((1, r.Follow("sv-a", None)),))],
+                                      r.FollowMany("b", 1, ((1, r.Follow("sv-a", None)),))],
     "service:read:sv-local": [r.LocalService("mine")],
     "service:write:sv-local": [
         r.Register(LOCAL), r.Drain("mine"), r.Heartbeat("mine"), r.Report("ttl"),

@@ -113,7 +113,7 @@ async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autoj
             await anext(two)
         await trio.sleep(6)  # the poll that brought the request has ended
         (client,) = replica.subscriptions._clients.values()
-        assert ["web"] == [request.name for request, _ in client.pending.values()]
+        assert ["web"] == [one.request.name for one in client.cursors.values()]
     await trio.sleep(1)
 
     async with background_task(nursery, Subscription("x", transport, random=Random(1)).run):

@@ -9,14 +9,30 @@ from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
 from catalog.requests import Get
-from catalog.rpc.frames import Call, Cancel, Failure, FrameReader, Hello, Result, decode, encode
+from catalog.rpc.frames import (
+    CALL,
+    FAILURE,
+    HEADER,
+    Call,
+    Cancel,
+    Failure,
+    FrameReader,
+    Hello,
+    Partial,
+    Ping,
+    Result,
+    decode,
+    encode,
+)
 from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
 from catalog.values.wire import dumps, loads
 
-NUMBERS = st.integers(-(2**63), 2**63)
+NUMBERS = st.integers(-(2**63), 2**63 - 1)
 FRAMES = st.one_of(
     st.builds(Hello, NUMBERS, st.text(), st.text()),
-    st.builds(Call, NUMBERS, st.text(), st.booleans(), st.binary()),
+    st.builds(Call, NUMBERS, st.text(), st.booleans(), st.binary(), st.booleans()),
+    st.builds(Partial, NUMBERS, st.binary()),
+    st.builds(Ping, NUMBERS),
     st.builds(Cancel, NUMBERS),
     st.builds(Result, NUMBERS, st.binary()),
     st.builds(Failure, NUMBERS, st.text(), st.text()),
@@ -48,27 +64,20 @@ def test_arbitrary_bytes_give_frames_or_one_error(data):
 
 
 @pytest.mark.parametrize(
-    "array",
+    ("data", "reason"),
     [
-        [],
-        {},
-        5,
-        [None],
-        [True, 1],
-        ["1", 1],
-        [99],
-        [2, "5"],
-        [2, True],
-        [2, 1, 1],
-        [1, 1, "get", 0, b""],
-        [1, 1, "get", False, "body"],
-        [0, 1, b"cluster", ""],
+        (b"", "shorter than its header"),
+        (HEADER.pack(CALL, 0, 1, 4) + b"Get", "shorter than its label"),
+        (HEADER.pack(CALL, 4, 1, 3) + b"Get", "unknown flags"),
+        (HEADER.pack(CALL, 0, 1, 1) + b"\xff", "not UTF-8"),
+        (HEADER.pack(FAILURE, 0, 1, 0) + b"\xff", "not UTF-8"),
+        (HEADER.pack(99, 0, 1, 0), "no frame of kind 99"),
     ],
 )
-def test_no_field_is_coerced(array):
-    """Wrong types, missing fields and extra fields are refused."""
-    with pytest.raises(ProtocolError):
-        decode(cbor2.dumps(array))
+def test_invalid_frames_are_refused(data, reason):
+    """The error names the invalid part."""
+    with pytest.raises(ProtocolError, match=reason):
+        decode(data)
 
 
 def test_a_frame_above_the_limit_is_refused_before_it_comes():
@@ -80,8 +89,6 @@ def test_a_frame_above_the_limit_is_refused_before_it_comes():
 def test_tags_are_refused_before_they_are_decoded():
     """Some take long to decode. The tag used here is harmless: it only marks data as CBOR."""
     mark = bytes.fromhex("d9d9f7")
-    with pytest.raises(ProtocolError, match="tag"):
-        decode(mark + cbor2.dumps([2, 1]))
     with pytest.raises(ProtocolError, match="tag"):
         loads(mark + dumps(Get("key")), Get, validate=True)
 

@@ -22,11 +22,12 @@ import trio
 from attrs import define, field
 
 from catalog.config.agent import Address
-from catalog.requests import Request
+from catalog.requests import Push, Request, Streaming
 from catalog.rpc import connections
 from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
 from catalog.rpc.serving import Answer
+from catalog.values.unchecked import replaced
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
@@ -203,13 +204,31 @@ class Network:
 class _Answer:
     """A pending call."""
 
-    done: trio.Event = field(factory=trio.Event)
+    changed: trio.Event = field(factory=trio.Event)
+    done: bool = False
     value: Any = None
     error: Exception | None = None
+    partials: list[Any] = field(factory=list)
+    """The partial results that were sent. As with TCP, one that arrives brings all before it."""
+    arrived: int = 0
+    taken: int = 0
+
+    def arrive(self, count: int) -> None:
+        self.arrived = max(self.arrived, count)
+        self.changed.set()
 
     def settle(self, value: Any, error: Exception | None) -> None:
-        self.value, self.error = value, error
-        self.done.set()
+        self.value, self.error, self.done = value, error, True
+        self.arrive(len(self.partials))
+
+    async def wait(self, push: Push | None) -> None:
+        """Wait up to a second for anything to arrive, and pass on the partial results."""
+        with trio.move_on_after(1.0):
+            await self.changed.wait()
+        self.changed = trio.Event()
+        while push and self.taken < self.arrived:
+            await push(self.partials[self.taken])
+            self.taken += 1
 
 
 class Line:
@@ -220,9 +239,16 @@ class Line:
         self._source = source
 
     async def call(
-        self, target: str, work: Callable[[Machine], Awaitable[Any]], *, patience: float
+        self,
+        target: str,
+        work: Callable[..., Awaitable[Any]],
+        *,
+        patience: float,
+        push: Push | None = None,
     ) -> Any:
         """Have some work done there, and return its value or raise its error.
+
+        `work` takes the machine, and with `push` also a function that sends partial results to it.
 
         Raises:
             Unreachable: it was not begun.
@@ -241,12 +267,17 @@ class Line:
         mine = network.machines[self._source].process
         assert mine is not None
 
+        async def send_partial(value: Any) -> None:
+            answer.partials.append(value)
+            if network.machines[self._source].process is mine:
+                network.deliver(target, self._source, partial(answer.arrive, len(answer.partials)))
+
         async def there() -> None:
             value, error = None, None
             with scope:
                 try:
-                    value = await work(machine)
-                except Exception as caught:  # noqa: BLE001 - the caller gets any error
+                    value = await (work(machine, send_partial) if push else work(machine))
+                except Exception as caught:  # noqa: BLE001 - whatever it is, the caller is told
                     error = caught
                 if network.machines[self._source].process is mine:
                     network.deliver(target, self._source, partial(answer.settle, value, error))
@@ -254,12 +285,11 @@ class Line:
         begin = partial(network.deliver, self._source, target)
         begin(lambda: life.nursery.start_soon(there))
         with trio.move_on_after(patience):
-            while not answer.done.is_set():
-                with trio.move_on_after(1.0):
-                    await answer.done.wait()
+            while not answer.done:
+                await answer.wait(push)
                 if machine.process is not life and network.reaches(self._source, target):
                     break  # its kernel says that there is no such connection
-        if not answer.done.is_set():
+        if not answer.done or answer.taken < answer.arrived:
             if machine.process is life:
                 begin(scope.cancel)
             raise ConnectionLost(f"contact with {target} was lost before it answered")
@@ -286,19 +316,21 @@ class Connections(connections.Connections):
     ) -> Any:
         """See `catalog.rpc.connections.Connections.fetch`."""
 
-        async def answer(machine: Machine) -> Any:
+        async def answer(machine: Machine, push: Push | None = None) -> Any:
             handler = machine.handlers.get(address)
             if handler is None:
                 raise Unreachable("it is only starting")
             if is_public(address) is not self._wan:
                 raise Unreachable("its handshake names another pool")
             try:
-                return await handler(request, no_forward=no_forward)
+                received = replaced(request, push=push) if push else request
+                return await handler(received, no_forward=no_forward)
             except Exception as error:
                 raise raised(*fault_of(error)) from error
 
         target = self._network.find(self._source, address)
-        return await self._line.call(target, answer, patience=patience)
+        push = request.push if isinstance(request, Streaming) else None
+        return await self._line.call(target, answer, patience=patience, push=push)
 
 
 class Link:
