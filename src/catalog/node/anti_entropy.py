@@ -28,6 +28,7 @@ from catalog.errors import (
 from catalog.gossip.publisher import Publisher
 from catalog.node.batch_writes import write_batches
 from catalog.node.difference import Change, Stored, difference, stored_after, stored_of
+from catalog.node.group_commit import GroupCommit
 from catalog.node.local import NODE, LocalState, Registration
 from catalog.node.members import KnownAgents
 from catalog.node.persistence import Record
@@ -94,7 +95,9 @@ class AntiEntropy:
         """The log index of these entries."""
         self._errors: dict[str, CatalogError] = {}
         """Why the catalog does not have a registration, by its key."""
-        self._writing = trio.Lock()
+        self._writes = GroupCommit(self._sync)
+        self._compare_all = self._compare_outputs = False
+        """What the next write compares besides the changed registrations."""
         self._wakeup = trio.Event()
         self._next_expiry = trio.CancelScope()
         self._service_wakeups: dict[str, trio.Event] = {}
@@ -303,10 +306,8 @@ class AntiEntropy:
 
         Errors of the request to the servers are raised. The changes are then written later.
         """
-        async with self._writing:
-            if self.local.changed:
-                await self._sync(outputs=False)
-            return self._index
+        await self._writes.commit()
+        return self._index
 
     async def _expire(self, now: float) -> None:
         expired, removed = self.local.expire(now=now)
@@ -325,19 +326,16 @@ class AntiEntropy:
 
     async def _run_round(self, now: float) -> None:
         """Write what changed, or compare everything if it is time to."""
+        everything = self._compare_all = now >= self._compare_at
+        outputs = self._compare_outputs = everything and now >= self._outputs_at
         try:
-            if now < self._compare_at:
-                await self.flush()
-                return
-            outputs = now >= self._outputs_at
-            async with self._writing:
-                self._stored = None
-                await self._sync(outputs=outputs)
+            await self.flush()
         except CatalogError as error:
             level = logging.INFO if now < self._started + RETURN_SECONDS else logging.WARNING
             log.log(level, "changes on this node do not reach the catalog: %s", error)
             self._compare_at = trio.current_time() + self._pace.next_attempt(self._agents())
-        else:
+            return
+        if everything:
             if outputs:
                 self._outputs_at = now + self._pace.next_outputs()
             self._compare_at = now + self._pace.next_full(self._agents())
@@ -378,13 +376,16 @@ class AntiEntropy:
             self._checks_wakeup.set()
             self._checks_wakeup = trio.Event()
 
-    async def _sync(self, *, outputs: bool) -> None:
+    async def _sync(self) -> None:
         """Write the changed registrations, or everything that differs after reading the catalog."""
-        if await self._sync_once(outputs=outputs):
-            return
-        # Others may have changed this node in the catalog, or removed it: read it again.
-        self._stored = None
-        await self._sync_once(outputs=outputs)
+        everything, outputs = self._compare_all, self._compare_outputs
+        if everything:
+            self._stored = None
+        if (everything or self.local.changed) and not await self._sync_once(outputs=outputs):
+            # Others may have changed this node in the catalog, or removed it: compare it anew.
+            await self._sync_once(outputs=outputs)
+        if everything:
+            self._compare_all = self._compare_outputs = False
 
     async def _sync_once(self, *, outputs: bool) -> bool:
         """Write what differs as far as we know; return false if a command was refused."""
