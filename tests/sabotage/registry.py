@@ -201,6 +201,32 @@ def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(WatchedRegistry, "_put_in_place", sabotaged)
 
 
+@broken(
+    Named(
+        "tests/catalog/client/test_multiplexer.py::test_a_lost_answer_loses_no_change",
+        rows="tests.sabotage.registry",
+    )
+)
+def repeated_poll_accepted(patch: pytest.MonkeyPatch) -> None:
+    """A server continues a session although the answer to a poll was lost."""
+    patch.setattr("catalog.server.subscriptions.Client.accepts", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/catalog/access/test_operations.py"
+        "::test_a_subscription_gets_nothing_after_a_revocation",
+        rows="tests.sabotage.registry",
+    )
+)
+def pushes_not_authorized(patch: pytest.MonkeyPatch) -> None:
+    """A server pushes changes without checking the present permissions of their subscriber."""
+    patch.setattr(
+        "catalog.access.authorizer.Authorizer._push",
+        lambda _, __, request, found: request.push(found),
+    )
+
+
 # --- registrations and gossip -----------------------------------------------------------------
 
 

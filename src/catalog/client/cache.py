@@ -76,7 +76,7 @@ class Cache:
         """Return the instances, as `Registry.lookup` would have at this index."""
         view = self._views.get((healthy, tag))
         if view is None:
-            instances = tuple(self._instances[key] for key in sorted(self._instances))
+            instances = tuple([self._instances[key] for key in sorted(self._instances)])
             view = View(self.index, self.name, instances).select(healthy=healthy, tag=tag)
             if len(self._views) < VIEWS_MAX:
                 self._views[healthy, tag] = view

@@ -97,7 +97,7 @@ class AntiEntropy:
         """Why the catalog does not have a registration, by its key."""
         self._writes = GroupCommit(self._sync)
         self._compare_all = self._compare_outputs = False
-        """What the next write compares besides the changed registrations."""
+        """True if the next write compares all registrations, and also the outputs of checks."""
         self._wakeup = trio.Event()
         self._next_expiry = trio.CancelScope()
         self._service_wakeups: dict[str, trio.Event] = {}

@@ -123,11 +123,11 @@ def _registered(
         yield RegisterService(node, service)
     for check_id, state in ours.states.items():
         before = known.get(check_id)
-        if check_id in defined and service is not None:
+        if check_id in defined:
             # A new check starts in the state of its definition.
-            before = before or CheckState.begin(check_id, defined[check_id], service.name)
-            compared = outputs or not before.output
-            if state.status != before.status or (compared and state.output != before.output):
+            status = before.status if before else defined[check_id].status
+            output = before.output if before else ""
+            if state.status != status or ((outputs or not output) and state.output != output):
                 yield SetCheck(node, check_id, state.status, state.output)
         elif before is None or state != (
             before if outputs or not before.output else replaced(before, output=state.output)

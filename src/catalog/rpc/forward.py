@@ -45,7 +45,7 @@ PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause between two attempts."""
 HINT_SECONDS: Final = 1.0
 HINT_WRITES_MIN: Final = 6
-"""An agent with this many writes within that time sends the rest of them to the leader."""
+"""An agent with this many writes within that time sends them to the leader until it is quiet."""
 NO_SERVER: Final = (
     "no server is known, and this request needs servers: check that this agent has joined its "
     "cluster. In a cluster without servers, set `serverless` on all agents"
@@ -219,7 +219,9 @@ class LeaderHint:
         """Count a write, and return the leader if it is known; `server` may be asked for it."""
         now = trio.current_time()
         if now >= self._until:
-            self._leader, self._writes, self._until = None, 0, now + HINT_SECONDS
+            if self._writes < HINT_WRITES_MIN or now >= self._until + HINT_SECONDS:
+                self._leader = None
+            self._writes, self._until = 0, now + HINT_SECONDS
         self._writes += 1
         if self._writes == HINT_WRITES_MIN:
             with trio.move_on_at(self._until), suppress(CatalogError):

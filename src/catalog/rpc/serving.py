@@ -273,7 +273,7 @@ class Calls:
                 request = replaced(request, push=partial(self._send, Partial, call.id, request))
             result = await self._answer_request(request, no_forward=call.no_forward)
             await self._send(Result, call.id, request, result)
-        except Exception as error:  # noqa: BLE001 - whatever it is, the caller is told
+        except Exception as error:  # noqa: BLE001 - the caller gets any error
             self._channel.put(_failure(call, error))
         finally:
             self._under_way.pop(call.id, None)

@@ -36,6 +36,8 @@ from quorum import ProposalError, QuorumError, Server
 
 CONFIRM_SECONDS: Final = 1.0
 """Interval of the barriers that keep `age` low."""
+GROUP_SECONDS_MAX: Final = 0.01
+"""A write waits up to this time for the previous ones to commit, so that it can share a round."""
 
 
 class Replica:
@@ -47,6 +49,8 @@ class Replica:
         self.epoch = epoch
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
+        self._proposing = 0
+        self._next_group = trio.lowlevel.ParkingLot()
 
     @property
     def age(self) -> float:
@@ -79,7 +83,17 @@ class Replica:
         if isinstance(command, Transaction) and command.reads_only:
             await self.barrier()
             return self.registry.transact(command)
-        applied: Applied = await self.server.propose(request.entry.data)
+        # Requests come by many connections, one by one. Each would start a round of its own.
+        if self._proposing:
+            with trio.move_on_after(GROUP_SECONDS_MAX):
+                await self._next_group.park()
+        self._proposing += 1
+        try:
+            applied: Applied = await self.server.propose(request.entry.data)
+        finally:
+            self._proposing -= 1
+            if not self._proposing:
+                self._next_group.unpark_all()
         return applied
 
     async def _prepare(self, consistency: Consistency, max_stale: float | None = None) -> float:

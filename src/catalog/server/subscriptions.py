@@ -25,7 +25,7 @@ from catalog.values.limits import INTERVAL_SECONDS_MIN
 from quorumkit.wakeup import Wakeup
 
 KEPT_SECONDS: Final = 60.0
-"""How long a client's subscriptions are kept after its last request."""
+"""The time for which a client's subscriptions are kept after its last request."""
 CLIENTS_MAX: Final = 10_000
 SUBSCRIPTIONS_MAX: Final = 100_000
 """The subscriptions of one client."""

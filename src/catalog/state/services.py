@@ -412,11 +412,9 @@ def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[Chec
     known = {} if old is None else {state.id: state for state in old.checks}
     checks = []
     for check_id, check in service.named_checks().items():
-        new = CheckState.begin(check_id, check, service.name)
-        state = known.pop(check_id, None)
-        if state is None:
-            state = replaced(new, create_index=index, modify_index=index)
-        elif (state.name, state.notes, state.kind) != (new.name, new.notes, new.kind):
+        new = CheckState.begin(check_id, check, service.name, index)
+        state = known.pop(check_id, new)
+        if (state.name, state.notes, state.kind) != (new.name, new.notes, new.kind):
             state = replaced(
                 state, name=new.name, notes=new.notes, kind=new.kind, modify_index=index
             )

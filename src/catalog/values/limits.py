@@ -239,7 +239,7 @@ def seconds(value: object) -> Any:
 
 def strings(value: object) -> tuple[Any, ...]:
     """Return several strings as a tuple; refuse a single string, which is also iterable."""
-    if isinstance(value, str) or not isinstance(value, Iterable):
+    if isinstance(value, str) or not isinstance(value, (tuple, list, Iterable)):
         raise TypeError(f"expected several strings, as in ('blue', 'v2'), not {value!r}")
     return tuple(value)
 

@@ -248,10 +248,10 @@ class CheckState:
     """Comparisons ignore both indexes."""
 
     @classmethod
-    def begin(cls, id: str, check: Check, service: str) -> CheckState:
-        """Return the state of a check that has no result yet."""
+    def begin(cls, id: str, check: Check, service: str, index: int = 0) -> CheckState:
+        """Return the state of a check that has no result yet, and is registered at `index`."""
         name = check.name or (f"Service {service!r} check" if service else id)
-        return cls(id, check.status, "", intern(name), check.notes, check.KIND)
+        return cls(id, check.status, "", intern(name), check.notes, check.KIND, {}, index, index)
 
 
 @frozen
@@ -273,7 +273,7 @@ class Instance:
     @property
     def status(self) -> Status:
         """The most severe status of all checks of the node and the service."""
-        return worst(state.status for state in self.all_checks)
+        return PASSING if self.healthy else worst(state.status for state in self.all_checks)
 
     @property
     def all_checks(self) -> tuple[CheckState, ...]:
@@ -284,10 +284,11 @@ class Instance:
     @property
     def healthy(self) -> bool:
         """True if new clients may use the instance: all checks pass, and it is not drained."""
-        for state in self.all_checks:
+        for state in self.node_checks + self.checks:
             if state.status is not PASSING:
                 return False
-        return not self.service.terminating
+        health = self.node_health
+        return (health is None or health.status is PASSING) and not self.service.terminating
 
     @property
     def kept(self) -> bool:
@@ -349,16 +350,12 @@ class View:
         """Return a view with the instances that are healthy, or that have a tag."""
         if not healthy and tag is None:
             return self
-        return View(
-            self.index,
-            self.name,
-            tuple(
-                instance
-                for instance in self.instances
-                if (not healthy or instance.healthy)
-                and (tag is None or tag in instance.service.tags)
-            ),
-        )
+        instances = [
+            one
+            for one in self.instances
+            if (not healthy or one.healthy) and (tag is None or tag in one.service.tags)
+        ]
+        return View(self.index, self.name, tuple(instances))
 
 
 class ChangeKind(enum.Enum):

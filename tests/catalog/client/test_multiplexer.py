@@ -12,9 +12,11 @@ from catalog.client.background import background_task
 from catalog.client.multiplexer import Multiplexer
 from catalog.client.subscriptions import KeySubscription, Subscription
 from catalog.errors import NoServers
+from catalog.requests import Follow, FollowMany
 from catalog.server import subscriptions
 from catalog.values.commands import PutKey, RegisterNode, RegisterService
 from catalog.values.model import ChangeKind, Node, Service
+from catalog.values.unchecked import replaced
 from tests.catalog.server.replicas import LocalReplica
 
 NODE = RegisterNode(Node("n", "10.0.0.1"))
@@ -129,3 +131,73 @@ async def test_large_results_come_in_parts(replica, stack, autojump_clock, monke
     found = [await stack.follow(f"web-{number}") for number in range(40)]
 
     assert [1] * 40 == [len((await anext(one)).instances) for one in found]
+
+
+async def test_changes_need_no_further_request(replica, stack, autojump_clock):
+    """The server pushes them while one poll lasts."""
+    web = await stack.follow("web")
+    await anext(web)
+    await trio.sleep(1)
+    before = len(replica.requests)
+    for port in range(1, 50):
+        replica.do(register("web", port))
+        assert port == (await anext(web)).instance.service.port
+
+    assert before == len(replica.requests)
+
+
+async def test_subscriptions_to_one_service_share_its_changes(replica, stack, autojump_clock):
+    """This also holds if they started at different times."""
+    found = []
+    for port in range(1, 4):
+        found.append(await stack.follow("web"))
+        await trio.sleep(1)
+        replica.do(register("web", port))
+    await trio.sleep(1)
+
+    (client,) = replica.subscriptions._clients.values()
+    assert 1 == len(client.cursors)
+    assert [3, 3, 3] == [one.view.instances[0].service.port for one in found]
+
+
+async def test_a_lost_answer_loses_no_change(replica, nursery, autojump_clock):
+    """A route repeats a request whose connection broke, perhaps at the same server."""
+    lost = []
+
+    async def ask(request):
+        request = replaced(request, push=None)
+        answer = await replica(request)
+        if web.known and answer.services and not lost:
+            lost.append(answer)
+            return await replica(request)
+        return answer
+
+    web = Subscription("web", Multiplexer(ask, nursery), random=Random(1))
+    async with background_task(nursery, web.run):
+        await anext(web)
+        replica.do(register("web"))
+        await trio.sleep(20)
+
+        assert lost
+        assert 1 == len(web.view.instances)
+
+
+async def test_a_change_that_could_not_be_pushed_in_time_is_returned(replica, autojump_clock):
+    """The connection of a slow client has no room until the poll ends."""
+    full, _unread = trio.open_memory_channel[object](0)
+    request = FollowMany("slow", 1, ((7, Follow("web", None)),), wait=5)
+    answer = await replica(replaced(request, push=full.send))
+
+    assert [7] == [number for number, _ in answer.services]
+
+
+async def test_a_poll_ends_at_the_limit_of_pushes(replica, stack, autojump_clock, monkeypatch):
+    """The next poll continues without a gap."""
+    monkeypatch.setattr(subscriptions, "PUSHES_MAX", 3)
+    web = await stack.follow("web")
+    await anext(web)
+    for port in range(1, 13):
+        replica.do(register("web", port))
+        assert port == (await anext(web)).instance.service.port
+
+    assert 4 <= replica.requests[-1].poll

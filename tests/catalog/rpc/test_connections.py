@@ -10,14 +10,25 @@ import trio
 import trio.testing
 
 from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
-from catalog.requests import Get, GetNode, Keys, Lookup, Members, Reply
+from catalog.requests import (
+    PUSHES_MAX,
+    FollowedNews,
+    FollowMany,
+    Get,
+    GetNode,
+    Keys,
+    Lookup,
+    Members,
+    Reply,
+)
 from catalog.rpc import serving
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.frames import MAGIC, Call, Cancel, Failure, FrameReader, Hello, Result, encode
 from catalog.rpc.serving import Serving
 from catalog.values.model import KeyValue
-from catalog.values.wire import Packed, dumps
+from catalog.values.unchecked import replaced
+from catalog.values.wire import Packed, dumps, unpacked
 
 HELLO = encode(Hello(1, "", ""))
 
@@ -53,6 +64,11 @@ class Handler:
                 return NOTHING
             case Get(key):
                 return found(key)
+            case FollowMany(poll=count):
+                for number in range(count):
+                    if request.push:
+                        await request.push(FollowedNews(held=float(number)))
+                return FollowedNews(known=False)
             case Keys():
                 raise NoLeader("nobody leads")
             case Lookup():
@@ -364,3 +380,20 @@ async def test_waiting_requests_are_bounded_over_all_connections(handler, nurser
             handler.released.set()
             await trio.testing.wait_all_tasks_blocked(0.05)
             assert NOTHING == await other.call(address, held, patience=10)
+
+
+async def test_partial_results_arrive_in_order_and_are_limited(address):
+    """Only a caller that accepts them gets any, even if it takes them slowly."""
+    seen = []
+
+    async def push(result):
+        await trio.lowlevel.checkpoint()
+        seen.append(unpacked(result).held)
+
+    async with open_connections(cluster="c", name="") as connections:
+        call = partial(connections.call, address, patience=30)
+        assert not (await call(FollowMany("a", 3))).known
+        assert not (await call(replaced(FollowMany("a", PUSHES_MAX), push=push))).known
+        assert list(range(PUSHES_MAX)) == seen
+        with pytest.raises(ConnectionLost):
+            await call(replaced(FollowMany("a", PUSHES_MAX + 1), push=push))

@@ -258,7 +258,7 @@ async def test_only_a_busy_agent_writes_to_the_leader(autojump_clock):
     await route.ask(READ)
     connections.answers = [Unreachable("gone"), DONE]
     await route.ask(WRITE)
-    await trio.sleep(HINT_SECONDS)
+    await trio.sleep(2 * HINT_SECONDS)
     await route.ask(WRITE)
 
     assert [A] * HINT_WRITES_MIN + [B, A, B, A, A] == [one for one, _ in connections.asked]

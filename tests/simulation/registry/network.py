@@ -277,7 +277,7 @@ class Line:
             with scope:
                 try:
                     value = await (work(machine, send_partial) if push else work(machine))
-                except Exception as caught:  # noqa: BLE001 - whatever it is, the caller is told
+                except Exception as caught:  # noqa: BLE001 - the caller gets any error
                     error = caught
                 if network.machines[self._source].process is mine:
                     network.deliver(target, self._source, partial(answer.settle, value, error))
