@@ -86,7 +86,7 @@ class Transfer:
     sent: bool = False
 
 
-@define(kw_only=True, eq=False)
+@define(kw_only=True)
 class State:
     """The complete state of one server."""
 
