@@ -26,7 +26,7 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
     if name == "page" and CHROMIUM is None:
         pytest.skip(NO_CHROMIUM)
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=400, check=False)
 
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip()

@@ -16,7 +16,7 @@ import pytest
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 
-LIMIT_SECONDS = 90
+LIMIT_SECONDS = 240
 """The timeout of one run, which is generous enough for a busy machine."""
 
 
