@@ -76,7 +76,7 @@ class Resolver(Protocol):
         """Call a function if the token ends while the context is open."""
 
 
-@define(eq=False)
+@define(eq=False, repr=False)  # its fields contain secrets
 class ReplicaResolver:
     """Looks into the replica of a server."""
 
@@ -142,7 +142,7 @@ class ReplicaResolver:
             registry.detach(topic, look)
 
 
-@define(eq=False)
+@define(eq=False, repr=False)  # its fields contain secrets
 class RemoteResolver:
     """Asks servers, here or in the data centre that has the tokens."""
 
