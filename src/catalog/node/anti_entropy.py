@@ -91,6 +91,8 @@ class AntiEntropy:
         """When to compare the outputs of checks as well."""
         self._stored: dict[str, Stored] | None = None
         """The catalog's entries for this node; `None` if they must be read first."""
+        self._read_again = False
+        """True if the next write must read these entries, even if they are known."""
         self._index = 0
         """The log index of these entries."""
         self._errors: dict[str, CatalogError] = {}
@@ -126,7 +128,7 @@ class AntiEntropy:
                 service.name,
             )
         if known == service or service.enable_tag_override:
-            self._stored = None  # the catalog's entry may have changed
+            self._read_again = True  # the catalog's entry may have changed
         now = trio.current_time()
         local.register(
             service, now=now, token=request.acl_token, keep=request.keep, owner=request.owner
@@ -379,8 +381,8 @@ class AntiEntropy:
     async def _sync(self) -> None:
         """Write the changed registrations, or everything that differs after reading the catalog."""
         everything, outputs = self._compare_all, self._compare_outputs
-        if everything:
-            self._stored = None
+        if everything or self._read_again:
+            self._stored, self._read_again = None, False
         if (everything or self.local.changed) and not await self._sync_once(outputs=outputs):
             # Others may have changed this node in the catalog, or removed it: compare it anew.
             await self._sync_once(outputs=outputs)

@@ -1,20 +1,23 @@
 """Group commit: callers that register services at the same time share one write.
 
 Only one write is under way at a time. Without a pause between writes, two busy callers would never
-meet: each would send its next request while the other's write is under way. So after a write with
-concurrent callers, the next one waits briefly for as many. A single caller never waits.
+share one: each would send its next request during the other's write. So a write waits briefly for
+as many callers as were active during the previous write. A single caller never waits.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from copy import copy
 from math import inf
 from typing import Final
 
 import trio
 
+from catalog.errors import Unavailable
+
 PAUSE_SECONDS_MAX: Final = 0.01
-"""The longest pause between two writes. It is also never longer than the first of them."""
+"""The longest pause after a write. A pause also never lasts longer than that write did."""
 
 
 class GroupCommit:
@@ -26,6 +29,8 @@ class GroupCommit:
         self._writing = False
         self._started = self._succeeded = 0
         """The numbers of the last write that started, and of the last one that succeeded."""
+        self._outage: tuple[int, Unavailable] | None = None
+        """The number and the error of the last write that found the servers unavailable."""
         self._expected = 0
         """The number of callers that the next write waits for."""
         self._pause_until = -inf
@@ -35,11 +40,14 @@ class GroupCommit:
     async def commit(self) -> None:
         """Return after a write that started after this call.
 
-        The caller that performs a write gets its error. The others of its group try again.
+        If the servers are unavailable, the whole group gets that error, because each attempt takes
+        seconds. Any other error goes to the caller that performed the write; the others try again.
         """
         needed = self._started + 1
         self._arrived += 1
         while self._succeeded < needed:
+            if self._outage is not None and self._outage[0] >= needed:
+                raise copy(self._outage[1])
             if self._writing:
                 await self._waiting.park()
             elif self._arrived < self._expected and trio.current_time() < self._pause_until:
@@ -55,6 +63,9 @@ class GroupCommit:
         try:
             await self._write()
             self._succeeded = self._started
+        except Unavailable as error:
+            self._outage = self._started, copy(error)  # callers may add to the text of their error
+            raise
         finally:
             now = trio.current_time()
             self._writing, self._expected = False, group + self._arrived

@@ -538,3 +538,38 @@ async def test_a_change_of_status_is_logged_with_its_output(anti_entropy, caplog
         "web is passing: check 'c': fine",
         "web is critical: check 'c': 503 Service Unavailable",
     ] == [one.getMessage() for one in caplog.records if "check" in one.getMessage()]
+
+
+async def test_registrations_in_an_outage_fail_together(autojump_clock):
+    """Each attempt is held for seconds, so one for each caller would keep the last for minutes."""
+    attempts = []
+
+    async def ask(request):
+        attempts.append(request)
+        await trio.sleep(7)
+        raise NoLeader("down")
+
+    async def register(name):
+        with pytest.raises(NoLeader, match=r"^down; the agent keeps the change[^;]*$"):
+            await anti_entropy.register(Register(Service(name)))
+
+    anti_entropy = AntiEntropy(NODE, ask, interval=60.0, random=Random(1))
+    async with trio.open_nursery() as nursery:
+        for number in range(50):
+            nursery.start_soon(register, f"web-{number}")
+
+    assert len(attempts) <= 2
+
+
+async def test_registering_again_during_a_write_repairs_the_catalog(
+    catalog, anti_entropy, nursery, autojump_clock
+):
+    """The entries that the other write remembers are outdated."""
+    await anti_entropy.register(Register(Service("web")))
+    await trio.sleep(1)
+    catalog.do(DeregisterService("n", "web"))
+    nursery.start_soon(anti_entropy.register, Register(Service("db")))
+    await trio.sleep(0.005)
+    await anti_entropy.register(Register(Service("web")))
+
+    assert {"web": Status.PASSING} == catalog.statuses()
