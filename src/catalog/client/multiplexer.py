@@ -1,8 +1,7 @@
 """Carries all subscriptions of a client in one stream of changes; see `FollowMany`.
 
 The server pushes each change as a partial result of the client's poll. Idle subscriptions cost
-almost nothing, however many there are: one poll every few seconds says for all of them that the
-client and the server are in contact.
+almost nothing, however many there are: one poll every few seconds is the keepalive for all of them.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class Transport(Protocol):
         """Give the receiver one or more consecutive answers; its errors are raised here."""
 
     def current(self, receiver: Receiver) -> float:
-        """Return when a waiting receiver was last known to lack no change; `-inf`: never."""
+        """Return the last time at which a receiver was known to be up to date; `-inf`: never."""
 
 
 class Direct:
@@ -73,7 +72,7 @@ class Direct:
 class Multiplexer:
     """Sends subscriptions together; those at the same position share their changes."""
 
-    wait = DURATION_SECONDS_MAX  # it gives a sign of life for all requests at once
+    wait = DURATION_SECONDS_MAX  # subscriptions need no keepalive of their own
 
     def __init__(self, ask: Ask, nursery: trio.Nursery) -> None:
         self._ask = ask
@@ -101,7 +100,7 @@ class Feed:
     position: Position
     receivers: dict[Receiver, None] = field(factory=dict)
     accepted: float = inf
-    """When the server was known to have it."""
+    """The time at which the server's confirmation of this subscription arrived."""
 
 
 @define(eq=False)
@@ -137,7 +136,7 @@ class Session:
         subject = request.name if isinstance(request, Follow) else request.prefix
         position = type(request), subject, request.after, request.wait
         feed = self._by_position.get(position)
-        # A first state that is on its way may lack a write that this subscriber has made since.
+        # A new subscriber must see its own writes, so it cannot share a request that was sent.
         if feed is None or (request.after is None and feed.number not in self._new):
             feed = self._by_position[position] = Feed(next(self._numbers), position)
             self._feeds[feed.number], self._new[feed.number] = feed, request
@@ -178,8 +177,9 @@ class Session:
                 error = Unavailable(f"the server that has the subscriptions was lost: {cause}")
         finally:
             self.ended = True
-            for receiver in list(self._followers):
-                self._release(receiver, error)
+            for follower in self._followers.values():  # they stay, so that `current` knows them
+                follower.error = error
+                follower.done.set()
 
     async def _keep_subscribing(self) -> None:
         while True:
@@ -223,7 +223,10 @@ class Session:
         self._current = max(self._current, answered - answer.age)
 
     def _deliver(self, feed: Feed, news: News | KeyNews, answered: float) -> None:
-        """Move a feed forward. If another one is there already, its receivers will join that."""
+        """Give changes to the receivers of a feed, and advance its position.
+
+        If another feed has the new position, the receivers are released, so that they join it.
+        """
         self._forget_position(feed)
         feed.position = (*feed.position[:2], news.update.index, Multiplexer.wait)
         redundant = self._by_position.setdefault(feed.position, feed) is not feed

@@ -15,6 +15,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
+from math import inf
 from random import Random
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
@@ -24,7 +25,7 @@ import trio
 from catalog.client.background import background_task
 from catalog.client.cache import Cache, KeyCache
 from catalog.client.mixed import GOSSIP_ONLY, MERGED
-from catalog.client.multiplexer import Transport
+from catalog.client.multiplexer import SIGN_OF_LIFE_SECONDS, Transport
 from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNeeded
 from catalog.requests import Follow, FollowKeys, KeyNews, News
 from catalog.values.keys import KeyChange, KeyValue
@@ -74,6 +75,9 @@ class Following(ABC, Generic[V, C, N]):
         """Why the last request was denied. The reader gets this error instead of waiting."""
         self._alone = False
         """True if there is no background task, so that `anext` sends the requests."""
+        self._requesting = trio.Lock()
+        """Held by the reader that sends a request; a transport takes only one at a time."""
+        self._last_answer = -inf
         self._random = random
         self._pauses = pauses(*RETRY_SECONDS, random)
 
@@ -98,16 +102,17 @@ class Following(ABC, Generic[V, C, N]):
     @property
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
-        contact = self._copy.contact
-        if self.known:
-            contact = max(contact, self._transport.current(self._take))
-        return trio.current_time() - contact
+        return trio.current_time() - self._contact()
+
+    def _contact(self) -> float:
+        """Return the last time at which the copy was known to be current."""
+        return max(self._copy.contact, self._transport.current(self._take) if self.known else -inf)
 
     def __aiter__(self) -> Self:
         return self
 
     def alone(self) -> Self:
-        """Return this for a reader without a background task."""
+        """Return this subscription, set up for a reader without a background task."""
         self._alone = True
         return self
 
@@ -127,7 +132,9 @@ class Following(ABC, Generic[V, C, N]):
                 self._denial = None
                 raise denial
             if self._alone:
-                await self._turn()
+                async with self._requesting:
+                    if not (self._anew or self._changes):
+                        await self._turn()
                 continue
             self._wakeup = trio.Event()
             await self._wakeup.wait()
@@ -141,11 +148,14 @@ class Following(ABC, Generic[V, C, N]):
     async def _turn(self) -> None:
         """Send one request; after an error, pause."""
         after = None if self._epoch is None else self._copy.index
-        # After an error, an answer without news is needed at once: it proves that there is contact.
-        wait = self._transport.wait if self.connected else INTERVAL_SECONDS_MIN
+        # After an error or a reader's pause, ask for an answer even if nothing has changed. It
+        # proves that there is contact, and that the cluster is still the same.
+        paused = trio.current_time() - self._last_answer > SIGN_OF_LIFE_SECONDS
+        wait = self._transport.wait if self.connected and not paused else INTERVAL_SECONDS_MIN
         try:
             await self._transport.follow(self._next(after, wait), self._take)
         except CatalogError as error:
+            self._copy.contact = self._contact()  # the transport forgets it when it reconnects
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
             if isinstance(error, PermissionDenied | ServersNeeded):
@@ -163,7 +173,8 @@ class Following(ABC, Generic[V, C, N]):
             raise OutOfStep("the cluster was bootstrapped again; requesting the full state")
         # The answer has aged in transit, or while this process was paused. Only the time that the
         # server held the request is known, so count all the rest as the return trip.
-        answered = min(asked + news.held, trio.current_time())
+        self._last_answer = trio.current_time()
+        answered = min(asked + news.held, self._last_answer)
         changes = self._absorb(news, now=max(answered - news.age, self._copy.contact))
         self._epoch = news.epoch
         if first or changes is None:
@@ -294,12 +305,14 @@ class Subscribing(AbstractAsyncContextManager[F]):
     def __init__(self, one: F, nursery: trio.Nursery) -> None:
         self._one = one
         self._block = background_task(nursery, one.run)
+        self._entered = False
 
     def __aiter__(self) -> F:
-        return self._one.alone()
+        return self._one if self._entered else self._one.alone()
 
     async def __aenter__(self) -> F:
         await self._block.__aenter__()
+        self._entered = True
         return self._one
 
     async def __aexit__(

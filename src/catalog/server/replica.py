@@ -83,7 +83,7 @@ class Replica:
         if isinstance(command, Transaction) and command.reads_only:
             await self.barrier()
             return self.registry.transact(command)
-        # Requests come by many connections, one by one. Each would start a round of its own.
+        # Without this wait, each write from another connection would start its own Raft round.
         if self._proposing:
             with trio.move_on_after(GROUP_SECONDS_MAX):
                 await self._next_group.park()

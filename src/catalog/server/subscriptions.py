@@ -28,7 +28,7 @@ KEPT_SECONDS: Final = 60.0
 """The time for which a client's subscriptions are kept after its last request."""
 CLIENTS_MAX: Final = 10_000
 SUBSCRIPTIONS_MAX: Final = 100_000
-"""The subscriptions of one client."""
+"""The limit for one client."""
 ITEMS_MAX: Final = 5000
 """A poll ends after this many instances and keys. The next one brings the remaining changes."""
 
@@ -97,7 +97,7 @@ class Subscriptions:
         """Push changes until the time or a limit is reached, and return the last ones."""
         wakeup = client.wakeup = Wakeup()
         client.poll, pushes, items = request.poll, 0, 0
-        unsent = None  # the time may end while a push waits for a slow client
+        unsent = None  # returned instead, if the poll times out while a push waits
         with trio.move_on_after(request.wait):
             while request.wait:
                 if not client.changed:
@@ -114,7 +114,7 @@ class Subscriptions:
         return unsent or self._take(client, begun)[0]
 
     def _take(self, client: Client, begun: float) -> tuple[FollowedNews, int]:
-        """Return the changes that were not sent yet with their size, and move the cursors."""
+        """Return the unsent changes and their number of items; advance the cursors."""
         services, prefixes, size = [], [], 0
         for number in list(client.changed):
             if size >= ITEMS_MAX:

@@ -10,10 +10,11 @@ import trio
 
 from catalog.client.background import background_task
 from catalog.client.multiplexer import Multiplexer
-from catalog.client.subscriptions import KeySubscription, Subscription
+from catalog.client.subscriptions import KeySubscription, Subscribing, Subscription
 from catalog.errors import NoServers
 from catalog.requests import Follow, FollowMany
 from catalog.server import subscriptions
+from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import PutKey, RegisterNode, RegisterService
 from catalog.values.model import ChangeKind, Node, Service
 from catalog.values.unchecked import replaced
@@ -201,3 +202,58 @@ async def test_a_poll_ends_at_the_limit_of_pushes(replica, stack, autojump_clock
         assert port == (await anext(web)).instance.service.port
 
     assert 4 <= replica.requests[-1].poll
+
+
+async def test_the_age_in_an_outage_counts_from_the_last_contact(replica, stack, autojump_clock):
+    """It does not count from the last change, which may be much older."""
+    web = await stack.follow("web")
+    await trio.sleep(100)
+    replica.fail(NoServers("down"))
+    await trio.sleep(10)
+
+    assert 10 <= web.age < 17
+
+
+@pytest.fixture
+async def subscribing(replica, nursery) -> Subscribing[Subscription]:
+    """The result of `Catalog.subscribe`."""
+    web = Subscription("web", Multiplexer(replica, nursery), random=Random(1))
+    return Subscribing(web, nursery)
+
+
+async def test_a_block_may_iterate_over_its_context_manager(replica, subscribing, autojump_clock):
+    """The background task continues to keep the view current."""
+    async with subscribing as web:
+        await trio.sleep(1)
+        with trio.move_on_after(1):
+            async for _ in subscribing:
+                pass
+        replica.do(register("web"))
+        await trio.sleep(1)
+
+        assert 1 == len(web.view.instances)
+
+
+async def test_readers_without_a_block_take_turns(replica, subscribing, autojump_clock):
+    """Each of them gets one of the items."""
+    web = aiter(subscribing)
+    with trio.fail_after(20):
+        async with trio.open_nursery() as readers:
+            for _ in range(3):
+                readers.start_soon(web.__anext__)
+            await trio.sleep(1)
+            replica.do(register("web", 1), register("web", 2))
+
+
+async def test_a_reader_that_paused_notices_a_new_cluster(replica, subscribing, autojump_clock):
+    """Without a block it saw no error, and the new log has not reached its index."""
+    replica.do(register("web", 1), register("web", 2))
+    web = aiter(subscribing)
+    await anext(web)
+    await trio.sleep(20)
+    replica.registry = WatchedRegistry()
+    replica.restart("another epoch")
+    replica.do(NODE, register("web", 3))
+
+    with trio.fail_after(20):
+        assert 3 == (await anext(web)).instances[0].service.port

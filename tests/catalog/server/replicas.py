@@ -34,9 +34,9 @@ class LocalReplica:
         self._nursery = nursery
         self.restart()
 
-    def restart(self) -> None:
+    def restart(self, epoch: str = "epoch") -> None:
         """Forget the clients, as another server would."""
-        replica = Replica(RaftServer(), self.registry, "epoch")  # type: ignore[arg-type]
+        replica = Replica(RaftServer(), self.registry, epoch)  # type: ignore[arg-type]
         self.subscriptions = Subscriptions(replica)
         self._handlers = handlers_of(replica, self.subscriptions)
         self._nursery.start_soon(replica.run)
