@@ -47,9 +47,10 @@ class Config:
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.
-        thrifty_after: after so many rounds in a row, each within `commit_delay` of the one before,
-            the leader sends rounds only to a majority. The other followers receive one batch per
-            `commit_delay`. This saves messages and syncs; `commit_delay=0` disables it.
+        thrifty_after: after so many rounds, each within `commit_delay` of the one before, the
+            leader sends rounds only to a majority. The other followers receive a batch after at
+            most four times `commit_delay`. This saves messages and syncs; `commit_delay=0` disables
+            it.
         entries_max: entries in one AppendEntries message.
         message_bytes_max: payload bytes in one AppendEntries message. A larger entry is sent alone.
         inflight_max: AppendEntries messages without a reply that a leader sends to one follower.

@@ -463,7 +463,7 @@ def test_threads_that_gave_up_do_not_keep_the_next_one_asleep():
 
     with open_portal() as portal:
         callers = from_threads.ThreadCallers(portal, lambda error: error)
-        for _ in range(2 * from_threads.WAKE_CHAINS):
+        for _ in range(4):
             with pytest.raises(TimeoutError), from_threads.fail_after(0):
                 callers.wait(replies.append)
         assert callers.wait(answer_all) == "answered"

@@ -87,7 +87,7 @@ def configuration_kept(patch):
     def sabotaged(log, start):
         kept = list(log._members)
         truncate(log, start)
-        log._members = kept
+        log._members, log.members = kept, kept[-1][1]
 
     patch.setattr(Log, "truncate", sabotaged)
 
@@ -109,7 +109,7 @@ def in_force_when_committed(patch):
         return (known or log._members[:1])[-1]
 
     patch.setattr(Raft, "_handle", sabotaged)
-    patch.setattr(Log, "members", property(lambda log: newest(log)[1]))
+    patch.setattr(Log, "members", property(lambda log: newest(log)[1], lambda *_: None))
     patch.setattr(Log, "members_index", property(lambda log: newest(log)[0]))
 
 
@@ -170,6 +170,7 @@ def newer_configuration_survives_snapshot(patch):
         kept = [pair for pair in log._members if pair[0] > mark.members_index]
         reset(log, mark)
         log._members += kept
+        log.members = log._members[-1][1]
 
     patch.setattr(Log, "reset", sabotaged)
 

@@ -8,6 +8,7 @@ from quorum.core import election, forwarding, lease, membership, reads, thrift
 from quorum.core.majority import reached
 from quorum.core.raft import Raft
 from quorum.core.state import State
+from quorum.trio.futures import Waiter
 from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
 from tests.sabotage.rows import Named, Orders, Seeds, broken
 
@@ -246,3 +247,24 @@ def deferred_follower_forgotten(patch):
         state.commit_notice = notice
 
     patch.setattr(thrift, "begin_round", sabotaged)
+
+
+@broken(
+    Named(
+        "tests/quorum/core/test_thrift.py::test_a_follower_with_a_stalled_disk_is_not_chosen_again"
+    )
+)
+def deferred_for_ever(patch):
+    """Each new round postpones the batch for the deferred followers, without a limit."""
+    patch.setattr(State, "deferred_until", property(lambda _: float("inf"), lambda *_: None))
+
+
+@broken(
+    Named(
+        "tests/quorum/trio/test_lone_caller.py"
+        "::test_a_refusal_that_is_ready_at_once_reaches_the_caller"
+    )
+)
+def early_result_lost(patch):
+    """A result that comes before its caller waits is dropped."""
+    patch.setattr(Waiter, "_early", property(lambda _: None, lambda *_: None))

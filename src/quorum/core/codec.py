@@ -43,6 +43,8 @@ MARK_BYTES_MAX = MEMBERS_BYTES_MAX + _MARK.size
 """The size limit of a snapshot's mark."""
 
 _RUN = struct.Struct("<QI")
+_SINGLE = struct.Struct("<QIIIQIQIcI")
+"""All that precedes the payload in a run of one entry."""
 _KINDS = bytes(Kind)
 
 
@@ -71,7 +73,20 @@ def unpack(data: bytes | memoryview) -> Entries:
         entries = Entries(first)
         entries.packed = bytes(data)
         return entries
-    offset = _HEADER.size
+    if count == term_runs == stamp_runs == 1 and size >= _SINGLE.size:
+        _, _, _, _, term, terms, stamp, stamps, kind, length = _SINGLE.unpack_from(data)
+        if terms == stamps == 1 and kind[0] in _KINDS and _SINGLE.size + length == size:
+            data = bytes(data)
+            entries = Entries(first, (term,), (stamp,), kind, (data[_SINGLE.size :],))
+            entries.packed = data
+            return entries
+    return _unpack_columns(data, first, count, term_runs, stamp_runs)
+
+
+def _unpack_columns(
+    data: bytes | memoryview, first: int, count: int, term_runs: int, stamp_runs: int
+) -> Entries:
+    size, offset = len(data), _HEADER.size
     kinds_at = offset + (term_runs + stamp_runs) * _RUN.size
     lengths_at = kinds_at + count
     payloads_at = lengths_at + 4 * count
@@ -133,6 +148,10 @@ def _pack(entries: Entries) -> bytes:
     count = len(entries.terms)
     if count == 0:  # a heartbeat
         return _HEADER.pack(entries.first, 0, 0, 0)
+    if count == 1:
+        term, stamp, (payload,) = entries.terms[0], entries.stamps[0], entries.payloads
+        head = _SINGLE.pack(entries.first, 1, 1, 1, term, 1, stamp, 1, entries.kinds, len(payload))
+        return head + payload
     if count > ENTRIES_MAX:
         raise ValueError(f"a run of {count} entries is longer than {ENTRIES_MAX}")
     terms, stamps = _runs(entries.terms), _runs(entries.stamps)

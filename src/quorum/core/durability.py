@@ -45,7 +45,7 @@ class DurabilityGate:
     hard: Ticket = 0
     """The ticket that carried the newest change of term or vote."""
     _writes: deque[_Write] = field(factory=deque)
-    _held: deque[tuple[Ticket, Send]] = field(factory=deque)
+    held: deque[tuple[Ticket, Send]] = field(factory=deque)
 
     def issue(self, last: Index, now: float, *, hard: bool) -> Ticket:
         """Return a ticket for a `Persist` that makes our log durable up to `last`."""
@@ -70,9 +70,9 @@ class DurabilityGate:
 
     def hold(self, ticket: Ticket, send: Send) -> None:
         """Hold a message until the write with this ticket is durable."""
-        self._held.append((ticket, send))
-        if len(self._held) > HELD_MAX:
-            self._held.popleft()
+        self.held.append((ticket, send))
+        if len(self.held) > HELD_MAX:
+            self.held.popleft()
 
     def release(self) -> list[Send]:
         """Remove and return the messages whose writes are durable.
@@ -80,11 +80,15 @@ class DurabilityGate:
         Held messages are not sorted by ticket: a reply needs the newest write, a request only the
         newest change of term. There are few of them, so a linear scan is enough.
         """
-        if not self._held:
+        if not self.held:
             return []
-        free = [send for ticket, send in self._held if ticket <= self.persisted]
-        if free:
-            self._held = deque(pair for pair in self._held if pair[0] > self.persisted)
+        free = []
+        for _ in range(len(self.held)):
+            ticket, send = pair = self.held.popleft()
+            if ticket <= self.persisted:
+                free.append(send)
+            else:
+                self.held.append(pair)
         return free
 
     def stalled_since(self) -> float:

@@ -8,7 +8,7 @@ order only within three groups: the `Persist` effects, the `Send` effects for on
 from __future__ import annotations
 
 from enum import Enum
-from typing import TypeAlias
+from typing import TypeAlias, final
 
 from attrs import frozen
 
@@ -57,6 +57,7 @@ class Refusal(Enum):
     voters."""
 
 
+@final
 @value
 class Send:
     """Send a message to one peer; it may be lost, duplicated or reordered."""
@@ -78,6 +79,7 @@ class SendSnapshot:
     mark: SnapshotMark
 
 
+@final
 @value
 class Persist:
     """Make this state durable in one atomic write, then report `Persisted(ticket)`.
@@ -94,6 +96,7 @@ class Persist:
     reset: SnapshotMark | None = None
 
 
+@final
 @value
 class Apply:
     """Apply these committed and durable entries, then report `Applied(entries.last)`."""
@@ -128,6 +131,7 @@ class Trim:
     """The term of the entry just before `first`."""
 
 
+@final
 @value
 class Admit:
     """The tagged request was appended at index `first` in term `term`, but is not committed yet.
@@ -141,6 +145,7 @@ class Admit:
     term: Term
 
 
+@final
 @value
 class Answer:
     """The tagged request may proceed: the state machine has applied at least `index`."""

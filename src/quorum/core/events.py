@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import TypeAlias, final
 
 from attrs import field, frozen
 
@@ -45,6 +45,7 @@ class Recovered:
     """Identifies the data directory."""
 
 
+@final
 @value
 class Received:
     """A message arrived from another server."""
@@ -75,6 +76,7 @@ class PartReceived:
     peer: NodeId
 
 
+@final
 @value
 class Proposed:
     """A request to append these commands to the log, consecutively and all or none.
@@ -86,6 +88,7 @@ class Proposed:
     commands: tuple[bytes, ...]
 
 
+@final
 @value
 class ReadRequested:
     """The application wants to read the state machine (thesis 6.4).
@@ -133,6 +136,7 @@ class TransferRequested:
     to: NodeId
 
 
+@final
 @value
 class Persisted:
     """Everything up to and including this ticket is durable: it survives a power cut."""
@@ -140,6 +144,7 @@ class Persisted:
     ticket: Ticket
 
 
+@final
 @value
 class Applied:
     """The state machine has applied everything up to and including this index."""

@@ -14,6 +14,8 @@ any more in its term, even if the transfer fails.
 
 from __future__ import annotations
 
+from math import inf
+
 from quorum.core.majority import reached
 from quorum.core.messages import AppendEntries
 from quorum.core.state import State
@@ -23,7 +25,7 @@ def promise(state: State, message: AppendEntries) -> float:
     """Return the time, on the leader's clock, until which this follower grants no vote."""
     drift = state.config.lease_drift
     if drift is None:
-        return float("-inf")
+        return -inf
     return message.sent + state.config.election_timeout / (1 + drift)
 
 
@@ -35,10 +37,10 @@ def lease_end(state: State) -> float:
     """
     has_leases = state.config.lease_drift is not None
     if not has_leases or state.timeout_now_sent or state.commit < state.term_start:
-        return float("-inf")
+        return -inf
     promises = {name: peer.promise for name, peer in state.peers.items() if peer.counts}
-    promises[state.id] = float("inf")
-    return reached(state.log.members, promises, float("-inf"))
+    promises[state.id] = inf
+    return reached(state.log.members, promises, -inf)
 
 
 def holds_lease(state: State) -> bool:
@@ -48,6 +50,8 @@ def holds_lease(state: State) -> bool:
 
 def confirmed_round(state: State) -> int:
     """Return the newest round that a majority has answered; -1: none. The leader counts itself."""
-    acked = {name: peer.acked for name, peer in state.peers.items() if peer.counts}
-    acked[state.id] = state.round
+    acked = {state.id: state.round}
+    for name, peer in state.peers.items():
+        if peer.counts:
+            acked[name] = peer.acked
     return reached(state.log.members, acked, -1)

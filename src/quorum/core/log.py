@@ -31,6 +31,8 @@ class Log:
     base_term: Term
     """The term of the entry at `first - 1`."""
     last_index: Index
+    members: Members = field(init=False)
+    """The configuration in force: the newest in the log, "whether committed or not" (§6)."""
     _terms: list[Term] = field(repr=False)
     _stamps: list[int] = field(repr=False)
     _kinds: bytearray = field(repr=False)
@@ -51,6 +53,7 @@ class Log:
         self.mark = mark
         self._terms, self._stamps, self._kinds, self._payloads = [], [], bytearray(), []
         self._members = [(mark.members_index, mark.members)]
+        self.members = mark.members
         self._versions = [(mark.index, mark.version)]
         self._loaded, self._payloads_first = None, entries.first
         if isinstance(entries.payloads, JoinedPayloads):
@@ -66,11 +69,6 @@ class Log:
     def last_stamp(self) -> int:
         """Cluster time of the last entry, in milliseconds."""
         return self._stamps[-1] if self._stamps else self.mark.stamp
-
-    @property
-    def members(self) -> Members:
-        """The configuration in force: the newest in the log, "whether committed or not" (§6)."""
-        return self._members[-1][1]
 
     @property
     def members_index(self) -> Index:
@@ -125,10 +123,11 @@ class Log:
         if entries.payloads is not self._loaded:
             self._payloads.extend(entries.payloads)
         self.last_index += len(entries.terms)
-        if entries.kinds.count(0) < len(entries.kinds):  # not all are commands
+        if not entries.only_commands():
             for index, payload in entries.of_kind(Kind.MEMBERS):
                 if index > self.mark.index:
-                    self._members.append((index, Members.from_bytes(payload)))
+                    self.members = Members.from_bytes(payload)
+                    self._members.append((index, self.members))
             for index, payload in entries.of_kind(Kind.VERSION):
                 if index > self.mark.index:
                     self._versions.append((index, read_version(payload)))
@@ -144,6 +143,7 @@ class Log:
         for newest in (self._members, self._versions):
             while newest[-1][0] >= start:
                 newest.pop()
+        self.members = self._members[-1][1]
 
     def slice(self, start: Index, stop: Index) -> Entries:
         """Return the run from `start` up to, not including, `stop`."""
@@ -190,6 +190,8 @@ class Log:
 
         The result is `entries.first - 1` if even the first entry differs or is missing.
         """
+        if entries.first > self.last_index:
+            return entries.first - 1
         low = entries.first - self.first
         mine = self._terms[low : low + len(entries.terms)]
         theirs = list(entries.terms)
@@ -222,6 +224,7 @@ class Log:
         self.first, self.base_term, self.mark = first, base_term, mark
         newer = [pair for pair in self._members if pair[0] > mark.index]
         self._members = [(mark.members_index, mark.members), *newer]
+        self.members = self._members[-1][1]
         later = [pair for pair in self._versions if pair[0] > mark.index]
         self._versions = [(mark.index, mark.version), *later]
 
@@ -237,5 +240,6 @@ class Log:
         assert self.first <= self.mark.index + 1 <= self.last_index + 1
         assert all(a <= b for a, b in pairwise([self.base_term, *self._terms])), "terms never fall"
         assert all(a[0] < b[0] for a, b in pairwise(self._members))
+        assert self.members == self._members[-1][1]
         assert self._versions[0] == (self.mark.index, self.mark.version)
         assert all(a[0] < b[0] for a, b in pairwise(self._versions))

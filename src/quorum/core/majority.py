@@ -30,8 +30,11 @@ def _reached(voters: Sequence[NodeId], values: Mapping[NodeId, Number], absent: 
     if not voters:
         return absent
     # Sorting beats anything cleverer for the handful of servers that a cluster has.
-    ranked = sorted([values.get(voter, absent) for voter in voters], reverse=True)
-    return ranked[len(voters) // 2]
+    ranked = []
+    for voter in voters:
+        ranked.append(values.get(voter, absent))  # noqa: PERF401 - faster for so few
+    ranked.sort()
+    return ranked[(len(voters) - 1) // 2]
 
 
 def won(members: Members, votes: Mapping[NodeId, bool]) -> bool:

@@ -167,7 +167,7 @@ def promote_learners(state: State) -> None:
     """
     members = state.log.members
     since = state.now - state.config.election_timeout
-    if not members.joining or members.joint or state.transfer is not None:
+    if members.joint or state.transfer is not None:
         return
     # An outgoing leader may be a joining learner itself; the next leader promotes it.
     ready = tuple(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from typing import TypeAlias
+from typing import TypeAlias, final
 
 import attrs
 from attrs import define, field, frozen
@@ -88,6 +88,11 @@ class Entries:
     packed: bytes | None = field(default=None, eq=False, repr=False, init=False)
     """The run as `quorum.core.codec` packs it, kept once it is known, so that a run goes from the
     socket to the disk, or from the caller to all followers, with its bytes copied only once."""
+    last: Index = field(eq=False, repr=False, init=False)
+    """Index of the last entry; one before `first` for an empty run."""
+
+    def __attrs_post_init__(self) -> None:
+        self.last = self.first + len(self.terms) - 1
 
     def __len__(self) -> int:
         return len(self.terms)
@@ -97,10 +102,9 @@ class Entries:
         for index, (term, stamp, kind, payload) in enumerate(columns, self.first):
             yield Entry(index, term, stamp, Kind(kind), payload)
 
-    @property
-    def last(self) -> Index:
-        """Index of the last entry; one before `first` for an empty run."""
-        return self.first + len(self.terms) - 1
+    def only_commands(self) -> bool:
+        """Return True if no entry is of another kind than `Kind.COMMAND`."""
+        return not self.kinds.lstrip(b"\0")
 
     def of_kind(self, kind: Kind) -> Iterator[tuple[Index, bytes]]:
         """Yield the index and payload of each entry of this kind, without visiting the others."""
@@ -316,6 +320,7 @@ class VoteReply:
     """The candidate is not a member any more, and its log does not show that."""
 
 
+@final
 @value
 class AppendEntries:
     """Invoked by the leader to replicate log entries; also its heartbeat (Figure 2, §5.3)."""
@@ -332,6 +337,7 @@ class AppendEntries:
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
 
 
+@final
 @value
 class AppendReply:
     """Answer to AppendEntries and to an installed snapshot."""

@@ -25,6 +25,9 @@ class Mode(Enum):
     SNAPSHOT = "snapshot"
 
 
+_PROBE, _REPLICATE = Mode.PROBE, Mode.REPLICATE  # Python 3.11 looks up enum members slowly
+
+
 @define
 class Progress:
     """The leader's replication state for one peer."""
@@ -73,19 +76,13 @@ class Progress:
 
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
         """Return True if entries may be sent now."""
-        match self.mode:
-            case Mode.REPLICATE:
-                return (
-                    len(self.inflight) < inflight_max and self.inflight_bytes < inflight_bytes_max
-                )
-            case Mode.PROBE:
-                return not self.paused
-            case Mode.SNAPSHOT:
-                return False
+        if self.mode is _REPLICATE:
+            return len(self.inflight) < inflight_max and self.inflight_bytes < inflight_bytes_max
+        return self.mode is _PROBE and not self.paused
 
     def sent(self, last: Index, size: int) -> None:
         """Record that `size` bytes of entries up to `last` were sent."""
-        if self.mode is Mode.REPLICATE:
+        if self.mode is _REPLICATE:
             self.next = last + 1
             self.inflight.append((last, size))
             self.inflight_bytes += size
@@ -97,10 +94,13 @@ class Progress:
         news = match > self.match
         if news:
             self.match = match
-            self.next = max(self.next, match + 1)
+            if match >= self.next:
+                self.next = match + 1
         while self.inflight and self.inflight[0][0] <= match:
             self.inflight_bytes -= self.inflight.popleft()[1]
-        if self.mode is Mode.PROBE and match + 1 >= self.next:
+        if self.mode is _REPLICATE:
+            return news
+        if self.mode is _PROBE and match + 1 >= self.next:
             self.mode = Mode.REPLICATE
         elif self.mode is Mode.SNAPSHOT and match >= self.snapshot:
             # The transfer's receipt may get lost, but this reply proves the installation.

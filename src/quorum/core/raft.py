@@ -134,7 +134,8 @@ class Raft:
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
         """Handle these events and all expired timers, and return the effects to perform."""
         state = self._state
-        state.now = max(state.now, now)
+        if now > state.now:
+            state.now = now
         for event in events:
             self._handle(event)
         self._check_timers()
@@ -147,7 +148,8 @@ class Raft:
         """The latest time at which `step` must be called again, even without events."""
         state = self._state
         if state.is_leader:
-            deadline = min(state.heartbeat_deadline, state.commit_notice)
+            beat, notice = state.heartbeat_deadline, state.commit_notice
+            deadline = min(notice, beat)
         elif not state.asked and not state.forwarded:
             deadline = state.election_deadline
         else:
@@ -165,21 +167,29 @@ class Raft:
         return reads.leased_index(self._state)
 
     def _handle(self, event: Event) -> None:
+        """Dispatch the events of every round. Comparing types is much faster than `match`."""
         state = self._state
+        if type(event) is Received:
+            if screening.admits(state, event.sender, event.message, event.identity):
+                self._receive(event.sender, event.message, event.identity)
+        elif type(event) is ReadRequested:
+            reads.on_read_requested(state, event)
+        elif type(event) is Persisted:
+            state.gate.persisted_up_to(event.ticket)
+            election.own_vote_durable(state)
+        elif type(event) is Applied:
+            if event.index > state.applied:
+                state.applied = event.index
+            reads.answer(state)
+        elif type(event) is Proposed:
+            replication.on_proposed(state, event)
+        else:
+            self._handle_rare(event)
+
+    def _handle_rare(self, event: Event) -> None:
+        state = self._state
+        assert not isinstance(event, Received | ReadRequested | Persisted | Applied | Proposed)
         match event:
-            case Received():
-                if screening.admits(state, event.sender, event.message, event.identity):
-                    self._receive(event.sender, event.message, event.identity)
-            case Persisted():
-                state.gate.persisted_up_to(event.ticket)
-                election.own_vote_durable(state)
-            case Applied():
-                state.applied = max(state.applied, event.index)
-                reads.answer(state)
-            case Proposed():
-                replication.on_proposed(state, event)
-            case ReadRequested():
-                reads.on_read_requested(state, event)
             case MembersProposed():
                 membership.on_members_proposed(state, event)
             case UpgradeProposed():
@@ -206,26 +216,28 @@ class Raft:
 
     def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
         state, server_id = self._state, origin.server_id
-        match message:
-            case RequestVote():
-                election.on_request_vote(state, sender, message, server_id)
-                return
-            case VoteReply():
-                election.on_vote_reply(state, sender, message, server_id)
-                return
-            case _:
-                pass  # the others share the rule on terms
-        self._notice_term(sender, message.term)
+        if type(message) is RequestVote:
+            election.on_request_vote(state, sender, message, server_id)
+            return
+        if type(message) is VoteReply:
+            election.on_vote_reply(state, sender, message, server_id)
+            return
+        self._notice_term(sender, message.term)  # the other messages share the rule on terms
         if message.term < state.term:
             self._reject_stale(sender, message)
-            return
+        elif type(message) is AppendReply:
+            replication.on_append_reply(state, sender, message, server_id)
+        elif type(message) is not AppendEntries:
+            self._receive_rare(sender, message)
+        elif identity.is_same_bootstrap(state, origin):
+            replication.on_append_entries(state, sender, message)
+        else:
+            replication.on_other_bootstrap(state, sender, message)
+
+    def _receive_rare(self, sender: NodeId, message: Message) -> None:
+        state = self._state
+        assert not isinstance(message, (RequestVote, VoteReply, AppendEntries, AppendReply))
         match message:
-            case AppendEntries() if not identity.is_same_bootstrap(state, origin):
-                replication.on_other_bootstrap(state, sender, message)
-            case AppendEntries():
-                replication.on_append_entries(state, sender, message)
-            case AppendReply():
-                replication.on_append_reply(state, sender, message, server_id)
             case InstallSnapshot():
                 snapshots.on_install_snapshot(state, sender, message)
             case ReadIndex():
@@ -310,31 +322,44 @@ class Raft:
         """Emit the effects for all events of this step."""
         state = self._state
         if state.is_leader:
-            replication.advance_commit(state)
-            if state.founding:
-                identity.found(state)
-            if state.disks_changed:
-                identity.update_server_ids(state)
-            membership.leave_joint(state)
-            membership.promote_learners(state)
-            reads.start_early_reads(state)
-            replication.replicate(state)
-            reads.confirm(state)
+            self._lead()
         if state.transfer is not None:
             transfer.pursue(state, state.transfer)
         if state.is_leader and membership.is_removed(state):
             transfer.hand_over(state)
             become_follower(state, state.term, None, "removed from the cluster")
             state.removed = state.id not in state.log.members.everyone
-        identity.note_cluster(state)
+        if not state.identity.cluster_id:
+            identity.note_cluster(state)
         if not state.caught_up:
             readiness.note_catching_up(state)
         state.announce()
         persist = self._persist()
-        self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
+        if state.mail or state.gate.held:
+            self._post()  # send first, so that our disk write runs in parallel (thesis 10.2.1)
         if persist is not None:
             state.out.append(persist)
-        self._apply()
+        if state.commit > state.applying:
+            self._apply()
+
+    def _lead(self) -> None:
+        """Do the duties of a leader that are due, in this order."""
+        state, log = self._state, self._state.log
+        if state.commit < log.last_index:
+            replication.advance_commit(state)
+        if state.founding:
+            identity.found(state)
+        if state.disks_changed:
+            identity.update_server_ids(state)
+        if log.members.outgoing:
+            membership.leave_joint(state)
+        if log.members.joining:
+            membership.promote_learners(state)
+        if state.early_reads:
+            reads.start_early_reads(state)
+        replication.replicate(state)
+        if state.reads:
+            reads.confirm(state)
 
     def _persist(self) -> Persist | None:
         """Return one write for all changes of this step."""
@@ -377,7 +402,7 @@ class Raft:
         state = self._state
         ready = min(state.commit, state.gate.durable, state.applied + APPLY_AHEAD_MAX)
         if ready > state.applying:
-            run = state.log.slice(state.applying + 1, ready + 1)
+            run = state.cut(state.applying + 1, ready + 1)
             state.applying = ready
             state.unsnapshotted_bytes += sum(map(len, run.payloads))
             state.out.append(Apply(run))

@@ -109,7 +109,7 @@ def on_read_index_reply(state: State, reply: ReadIndexReply) -> None:
 
 def start_early_reads(state: State) -> None:
     """Start the reads that waited for the first commit of this term (step 1)."""
-    if state.early_reads and state.commit >= state.term_start:
+    if state.commit >= state.term_start:
         early, state.early_reads = state.early_reads, []
         for asker in early:
             _begin(state, asker)
@@ -117,12 +117,11 @@ def start_early_reads(state: State) -> None:
 
 def confirm(state: State) -> None:
     """Step 3, on the leader: release the reads whose round a majority has answered."""
-    if not state.reads:
-        return
     confirmed = confirmed_round(state)
     while state.reads and state.reads[0].round <= confirmed:
         read = state.reads.popleft()
-        state.fresh = max(state.fresh, (read.begun, read.index))
+        if (read.begun, read.index) > state.fresh:
+            state.fresh = read.begun, read.index
         if read.asker is None:
             state.waiting_reads.append((read.index, read.tags))
         else:
@@ -138,7 +137,8 @@ def answer(state: State) -> None:
     for _ in range(len(waiting)):
         index, tags = waiting.popleft()
         if index <= state.applied:
-            state.out.extend([Answer(tag, index) for tag in tags])
+            for tag in tags:
+                state.out.append(Answer(tag, index))
         else:
             waiting.append((index, tags))
 

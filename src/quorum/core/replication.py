@@ -10,6 +10,8 @@ only when they are durable.
 
 from __future__ import annotations
 
+from math import inf
+
 from quorum.core import forwarding, identity, lease, membership, thrift
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
@@ -49,7 +51,8 @@ def on_proposed(state: State, event: Proposed) -> None:
 def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> None:
     """Receiver's side of AppendEntries (Figure 2), for a message of our own term."""
     follow(state, sender)
-    state.leader_commit = max(state.leader_commit, message.commit)
+    if message.commit > state.leader_commit:
+        state.leader_commit = message.commit
     log, entries = state.log, message.entries
     if entries.first <= state.commit:
         # Skip committed entries: `screening` has compared them with this log.
@@ -78,10 +81,11 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.note_unsaved(news)
     # "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     match = entries.last
-    state.commit = max(state.commit, min(message.commit, match))
-    if len(message.entries) == 0:
+    if message.commit > state.commit and match > state.commit:
+        state.commit = min(message.commit, match)
+    if not message.entries.terms and match > state.gate.durable:
         # A heartbeat is answered at once, for what is durable so far, however slow the disk is.
-        match = min(match, state.gate.durable)
+        match = state.gate.durable
     late = match > state.gate.durable
     reply = state.reply(message.round, match, promise=lease.promise(state, message))
     state.acknowledge(sender, reply, durable=late)
@@ -131,9 +135,10 @@ def on_append_reply(
         identity.on_entries_lost(state, sender, peer)
         return
     peer.contact, peer.version = state.now, reply.version
-    peer.acked = max(peer.acked, reply.round)
-    # A valid promise starts in the past, so cap it.
-    peer.promise = max(peer.promise, min(reply.promise, state.now + state.config.election_timeout))
+    if reply.round > peer.acked:
+        peer.acked = reply.round
+    if reply.promise > peer.promise:  # a valid promise starts in the past, so cap it
+        peer.promise = min(reply.promise, state.now + state.config.election_timeout)
     if reply.match is not None:
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):
@@ -159,10 +164,10 @@ def advance_commit(state: State) -> None:
     log[N].term == currentTerm: set commitIndex = N." Our own log counts as far as it is durable.
     Terms never fall along a log, so the entries of our own term are those from `term_start` on.
     """
-    if state.commit == state.log.last_index:
-        return
-    matches = {name: peer.match for name, peer in state.peers.items() if peer.counts}
-    matches[state.id] = state.gate.durable
+    matches = {state.id: state.gate.durable}
+    for name, peer in state.peers.items():
+        if peer.counts:
+            matches[name] = peer.match
     index = reached(state.log.members, matches, 0)
     if index > state.commit and index >= state.term_start:
         state.uncommitted_bytes -= state.log.size(state.commit + 1, index + 1)
@@ -190,8 +195,12 @@ def replicate(state: State) -> None:
         if peer.told < awaited or (notice and peer.commit < state.commit):
             _send_heartbeat(state, name, peer)
     state.beat = False
-    if not state.deferred and all(peer.commit >= state.commit for peer in state.peers.values()):
-        state.commit_notice = float("inf")
+    if not state.deferred and _all_know_commit(state):
+        state.commit_notice = inf
+
+
+def _all_know_commit(state: State) -> bool:
+    return all(peer.commit >= state.commit for peer in state.peers.values())
 
 
 def _any_peer_lags(state: State) -> bool:
@@ -207,8 +216,8 @@ def _send_entries(
     state: State, name: NodeId, peer: Progress, runs: dict[Index, AppendEntries]
 ) -> None:
     log, config = state.log, state.config
-    window = config.inflight_max, config.inflight_bytes_max
-    while peer.next <= log.last_index and peer.ready(*window):
+    messages_max, bytes_max = config.inflight_max, config.inflight_bytes_max
+    while peer.next <= log.last_index and peer.ready(messages_max, bytes_max):
         message = runs.get(peer.next)
         if message is None:
             previous_term = log.term_at(peer.next - 1)
@@ -237,9 +246,11 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
     else:
         index = peer.next - 1
     peer.told, peer.commit = state.round, state.commit
-    place = state.term, index, previous_term
     empty = Entries(index + 1)
-    state.send(name, AppendEntries(*place, state.commit, state.round, empty, state.now))
+    message = AppendEntries(
+        state.term, index, previous_term, state.commit, state.round, empty, state.now
+    )
+    state.send(name, message)
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:

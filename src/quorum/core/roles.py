@@ -30,7 +30,7 @@ def become_follower(state: State, term: Term, leader: NodeId | None, because: st
     if leader != state.leader:
         reads.forget_asked(state)
         forwarding.give_up(state)
-    state.role = Role.FOLLOWER
+    state.role, state.is_leader = Role.FOLLOWER, False
     state.leader = leader
     state.pre_voting = False
     state.votes = {}
@@ -57,7 +57,7 @@ def become_leader(state: State) -> None:
     The first leader of a cluster begins its term with the configuration instead (`identity.found`).
     """
     assert state.gate.hard <= state.gate.persisted, "a leader's own vote is durable"
-    state.role = Role.LEADER
+    state.role, state.is_leader = Role.LEADER, True
     state.founding = bool(state.identity.server_id) and not state.log.is_founded
     state.leader = None if state.founding else state.id  # no requests before the bootstrap
     state.because = "elected"

@@ -37,7 +37,9 @@ def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> 
             because = f"{sender} is in term {message.term}"
             become_follower(state, state.term + TERM_STEP_MAX, None, because)
         return False
-    if message.term >= state.term and isinstance(message, (AppendEntries, InstallSnapshot)):
+    if message.term >= state.term and (
+        type(message) is AppendEntries or type(message) is InstallSnapshot
+    ):
         problem = _problem(state, message)
         if problem:
             state.warn("invalid_message", f"ignores a message of {sender}: {problem}")
@@ -50,7 +52,7 @@ def _problem(state: State, message: AppendEntries | InstallSnapshot) -> str:
     if message.term == state.term and state.is_leader:
         become_follower(state, state.term, None, "another server claims to lead this term")
         return f"both servers claim to lead term {state.term}"
-    if isinstance(message, InstallSnapshot):
+    if not isinstance(message, AppendEntries):
         mark = message.mark
         is_valid = mark.term <= message.term and mark.members_index <= mark.index <= NUMBER_MAX
         return "" if is_valid else "its snapshot has an impossible index or term"

@@ -41,8 +41,6 @@ from quorum.core.progress import Progress
 if TYPE_CHECKING:
     from random import Random
 
-_LEADER = Role.LEADER  # each step asks several times, and Python 3.11 looks up enum members slowly
-
 UNCOMMITTED_ENTRIES_MAX = 1 << 19
 """Entries that wait for a majority. Empty commands are not limited by their bytes."""
 
@@ -122,6 +120,8 @@ class State:
     leader_commit: Index = 0
     """The highest commitIndex that a leader has sent us; our own may be behind it."""
     role: Role = Role.FOLLOWER
+    is_leader: bool = False
+    """True if the role is `Role.LEADER`. Each step asks several times."""
     leader: NodeId | None = None
     """The leader of this term, if it is known; also None for a leader without a majority."""
     heard: float = float("-inf")
@@ -151,9 +151,11 @@ class State:
     """The deadline for sending the newest commit index to the followers."""
     deferred: tuple[NodeId, ...] = ()
     """Followers that receive nothing before `commit_notice` (see `thrift`)."""
+    deferred_until: float = 0.0
+    """Further rounds do not postpone `commit_notice` beyond this time."""
     round_began: float = 0.0
     quick_rounds: int = 0
-    """Consecutive rounds that began within `Config.commit_delay` of the one before."""
+    """Rounds that began within `Config.commit_delay` of the one before; a slow one halves it."""
     uncommitted_bytes: int = 0
     clock_base: int = 0
     clock_origin: float = 0.0
@@ -251,7 +253,7 @@ class State:
                 and previous.match <= reply.match
             ):
                 self.mail.pop()
-        self.send(to, reply, durable=durable)
+        self.mail.append((Send(to, reply), durable))
 
     def append(self, kind: Kind, payloads: tuple[bytes, ...]) -> Index:
         """Append entries of our own term, stamped now; return the index of the first. Leaders only.
@@ -305,7 +307,7 @@ class State:
     def announce(self, *, always: bool = False) -> None:
         """Emit `Announce` if the role, term or leader has changed."""
         role = Role.CANDIDATE if self.founding else self.role
-        view = (role, self.term, self.known_leader)
+        view = (role, self.term, self.leader if self.commit else self.known_leader)
         if always or view != self.announced:
             self.announced = view
             self.out.append(Announce(*view, self.because))
@@ -330,11 +332,6 @@ class State:
     def known_leader(self) -> NodeId | None:
         """The leader as reported to callers; None until the bootstrap is committed."""
         return self.leader if self.is_founded else None
-
-    @property
-    def is_leader(self) -> bool:
-        """True if this server leads its term."""
-        return self.role is _LEADER
 
     @property
     def overloaded(self) -> bool:

@@ -2,9 +2,10 @@
 
 A commit (§5.3) and a read (thesis 6.4) need the replies of a majority only. When rounds follow each
 other quickly, the leader therefore defers the followers that it does not need. They receive what
-they missed in one message after `Config.commit_delay`. Then the leader chooses again, so a
-follower that fails or slows down delays requests by about that time. The name is from "There Is
-More Consensus in Egalitarian Parliaments" (Moraru et al., SOSP 2013).
+they missed in one message when no round has begun for `Config.commit_delay`, and at the latest
+after `DELAYS_MAX` times as long. Then the leader chooses again, so a follower that fails or slows
+down delays requests by about that time. The name is from "There Is More Consensus in Egalitarian
+Parliaments" (Moraru et al., SOSP 2013).
 
 Safety does not depend on this module: to Raft a deferred message is a slow message.
 """
@@ -14,19 +15,29 @@ from __future__ import annotations
 from quorum.core.messages import NodeId
 from quorum.core.state import State
 
+DELAYS_MAX = 4
+"""The longest deferral, as a multiple of `Config.commit_delay`."""
+
 
 def begin_round(state: State, *, to_all: bool) -> None:
     """Decide which followers this round leaves out (`state.deferred`), and until when."""
-    config = state.config
-    is_quick = state.now - state.round_began < config.commit_delay
-    state.quick_rounds = state.quick_rounds + 1 if is_quick else 0
-    state.round_began = state.now
+    config, now = state.config, state.now
+    is_quick = now - state.round_began < config.commit_delay
+    if is_quick:
+        state.quick_rounds += 1
+    else:  # one slow sync does not end a long series
+        state.quick_rounds = min(state.quick_rounds // 2, 2 * config.thrifty_after)
+    state.round_began = now
     if to_all:
         state.deferred = ()
-    elif not state.deferred and state.quick_rounds >= config.thrifty_after:
+    elif state.deferred:
+        if now + config.commit_delay <= state.deferred_until:
+            state.commit_notice = now + config.commit_delay
+    elif is_quick and state.quick_rounds >= config.thrifty_after:
         state.deferred = _not_needed(state)
         if state.deferred:
-            state.commit_notice = min(state.commit_notice, state.now + config.commit_delay)
+            state.deferred_until = now + DELAYS_MAX * config.commit_delay
+            state.commit_notice = min(state.commit_notice, now + config.commit_delay)
 
 
 def serve_all(state: State) -> None:

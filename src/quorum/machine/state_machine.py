@@ -150,9 +150,12 @@ class WithoutResult:
     reason: str
 
 
+_PLAIN_RESULTS = frozenset({bytes, int, type(None)})  # found faster than `isinstance` fails
+
+
 def succeeded(result: Any) -> Any:
     """Return the result of a command, or raise the error that it stands for."""
-    if not isinstance(result, (Failed, WithoutResult)):
+    if type(result) in _PLAIN_RESULTS or not isinstance(result, (Failed, WithoutResult)):
         return result
     if isinstance(result, SessionEnded):
         raise SessionExpired(result.reason)

@@ -142,17 +142,18 @@ def decode(data: bytes) -> Message:
 
 
 def _encode(message: Message) -> bytes:
+    if type(message) is AppendEntries:  # `match` is too slow for the two frequent messages
+        return _APPEND_ENTRIES_BODY.pack(
+            VERSION, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
+            message.commit, message.round, message.sent,
+        ) + pack(message.entries)  # fmt: skip
+    if type(message) is AppendReply:
+        return _APPEND_REPLY_BODY.pack(
+            VERSION, _APPEND_REPLY, message.term, message.round, message.match is not None,
+            message.match or 0, message.hint_index, message.hint_term, message.version,
+            message.promise,
+        )  # fmt: skip
     match message:
-        case AppendEntries():  # patterns with fields are too slow for the two frequent messages
-            previous = message.previous_index, message.previous_term
-            numbers = (message.term, *previous, message.commit, message.round)
-            head = _APPEND_ENTRIES_BODY.pack(VERSION, _APPEND_ENTRIES, *numbers, message.sent)
-            return head + pack(message.entries)
-        case AppendReply():
-            optional = (message.match is not None, message.match or 0)
-            numbers = (message.term, message.round, *optional, message.hint_index)
-            rest = message.hint_term, message.version, message.promise
-            return _APPEND_REPLY_BODY.pack(VERSION, _APPEND_REPLY, *numbers, *rest)
         case RequestVote(term, index, last_term, pre_vote, disrupt):
             numbers = (term, index, last_term, pre_vote, disrupt)
             return _REQUEST_VOTE_BODY.pack(VERSION, _REQUEST_VOTE, *numbers)
@@ -171,8 +172,8 @@ def _encode(message: Message) -> bytes:
         case Forward(term, context, commands, kind, expected):
             count = len(commands)
             run = Entries(1, (0,) * count, (0,) * count, bytes(count), commands)
-            numbers = (term, context, kind, expected is not None, expected or 0)
-            return _FORWARD_BODY.pack(VERSION, _FORWARD, *numbers) + pack(run)
+            head_fields = (term, context, kind, expected is not None, expected or 0)
+            return _FORWARD_BODY.pack(VERSION, _FORWARD, *head_fields) + pack(run)
         case ForwardReply(term, context, first, refusal):
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
@@ -182,30 +183,26 @@ def _encode(message: Message) -> bytes:
 
 
 def _read_append_entries(data: bytes) -> AppendEntries:
-    _, _, *numbers, sent = _APPEND_ENTRIES_BODY.unpack_from(data)
-    term, previous_index, previous_term, commit, round_ = numbers
+    numbers = _APPEND_ENTRIES_BODY.unpack_from(data)
+    _, _, term, previous_index, previous_term, commit, round_, sent = numbers
     if not isfinite(sent):
         raise ValueError(f"{sent} is not a time")
     entries = unpack(data[_APPEND_ENTRIES_BODY.size :])
-    terms = (previous_term, *entries.terms, term)
-    if entries.first != previous_index + 1 or list(terms) != sorted(terms):
+    terms = [previous_term, *entries.terms, term]
+    if entries.first != previous_index + 1 or terms != sorted(terms):
         raise ValueError("the entries do not follow the one before them, or terms fall")
-    if Kind.MEMBERS in entries.kinds:  # the core trusts what it finds in its log
+    if not entries.only_commands():  # the core trusts what it finds in its log
         for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
-            if kind == Kind.MEMBERS:
-                unpack_members(payload)
-    if Kind.VERSION in entries.kinds:
-        for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
-            if kind == Kind.VERSION:
-                read_version(payload)
+            if kind in _READ_CHANGE:
+                _READ_CHANGE[kind](payload)
     return AppendEntries(term, previous_index, previous_term, commit, round_, entries, sent)
 
 
 def _read_append_reply(data: bytes) -> AppendReply:
-    _, _, term, round_, known, index, *hint, version, promise = _APPEND_REPLY_BODY.unpack(data)
+    numbers = _APPEND_REPLY_BODY.unpack(data)
+    _, _, term, round_, known, index, hint_index, hint_term, version, promise = numbers
     if isnan(promise):
         raise ValueError("a lease promise must be finite or absent")
-    hint_index, hint_term = hint
     match = _optional(known, index)
     return AppendReply(term, round_, match, hint_index, hint_term, version, promise)
 
@@ -242,7 +239,7 @@ _READ_CHANGE: dict[int, Callable[[bytes], object]] = {
     Kind.MEMBERS: unpack_members,
     Kind.VERSION: read_version,
 }
-"""Checks for the payloads of changes that are forwarded."""
+"""Checks for the payloads of entries that change the cluster."""
 
 
 def _read_forward(data: bytes) -> Forward:
@@ -371,8 +368,8 @@ def _boolean(number: int) -> bool:
 
 
 def _optional(known: int, number: int) -> int | None:
-    if _boolean(known):
+    if known == 1:
         return number
-    if number:
+    if _boolean(known) or number:
         raise ValueError("a field that is absent has a value")
     return None

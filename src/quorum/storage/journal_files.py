@@ -148,13 +148,16 @@ class JournalFiles:
         """Make a batch durable; return the seconds that its write and sync took."""
         if self._open_writer.offset >= self._layout.segment_bytes:
             self._open_segment()
+        commands = resets = False
         for order in batch:
             if order.reset is not None:
                 self._check_saved(order.reset)
+                resets = True
+            if order.entries is not None and Kind.COMMAND in order.entries.kinds:
+                commands = True
             self._outline.persist(order)
-        commands = any(order.entries and Kind.COMMAND in order.entries.kinds for order in batch)
         seconds = self._open_writer.append(pack_write(batch), may_use_reserve=not commands)
-        if any(order.reset is not None for order in batch):
+        if resets:
             self._turn()
             self.delete_unneeded()
         return seconds

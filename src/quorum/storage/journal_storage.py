@@ -190,15 +190,16 @@ class JournalStorage:
 
     def persist_nowait(self, order: Persist) -> bool:
         """See `Storage.persist_nowait`: it waits for writes that are expected to be short."""
-        if self._jobs or self._started is not None or not self._is_short(order):
+        if self._jobs or self._started is not None:
             return False
         self._check_open()
-        call = partial(self._guard, partial(self._persist, (order,)))
+        call = partial(self._guard, lambda: self._persist((order,)))
         if not self._is_threaded:
             call()
             return True
+        is_short = self._is_short(order)
         job = self._thread.start(call)
-        if job.ends_within(2 * SHORT_SECONDS):
+        if is_short and job.ends_within(2 * SHORT_SECONDS):
             job.result_now()
             return True
         self._started = job
@@ -289,10 +290,8 @@ class JournalStorage:
 
     def _is_short(self, order: Persist) -> bool:
         """Return whether the event loop should wait for this write."""
-        if not self._is_threaded:
-            return True
         if order.reset is not None or (
-            order.entries is not None and len(order.entries) > SHORT_ENTRIES
+            order.entries is not None and len(order.entries.terms) > SHORT_ENTRIES
         ):
             return False
         bound = SHORT_SECONDS if self._writes % PROBE_WRITES else 10 * SHORT_SECONDS

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import TypeAlias
 
 from attrs import field, frozen
@@ -166,6 +167,7 @@ def _operation(kind: int, content: bytes) -> tuple[bytes, bytes]:
     return _OPERATION.pack(kind, len(content)), content
 
 
+@lru_cache(16)  # every write repeats the vote
 def _pack_name(name: str | None) -> bytes:
     if name is None:
         return _LENGTH.pack(_NO_NAME)

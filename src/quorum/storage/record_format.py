@@ -31,6 +31,8 @@ from itertools import pairwise
 
 from attrs import frozen
 
+from quorum.core.values import value
+
 RECORD_BYTES_MAX = 1 << 30
 """The largest body of one record, in bytes."""
 
@@ -48,7 +50,7 @@ FRAME_SIZE = HEADER_SIZE + TRAILER_SIZE
 """Bytes that header and trailer add to a body."""
 
 
-@frozen
+@value
 class ChainEnd:
     """The end of a chain of records; the next record must continue from it."""
 

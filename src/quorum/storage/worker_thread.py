@@ -13,7 +13,6 @@ from queue import SimpleQueue
 from threading import Lock, Thread
 from typing import Any, Generic, TypeVar
 
-import outcome
 import trio
 
 T = TypeVar("T")
@@ -22,21 +21,25 @@ T = TypeVar("T")
 class Job(Generic[T]):
     """A call that the thread has to run. One task waits for it."""
 
-    def __init__(self, call: Callable[[], T]) -> None:
+    def __init__(self, call: Callable[[], T], lock: Lock) -> None:
         self._call = call
-        self._lock = Lock()  # for the next two fields
-        self._outcome: outcome.Maybe[T] | None = None
+        self._lock = lock  # for the next two fields
+        self._ended = False
         self._token: trio.lowlevel.TrioToken | None = None
         """The event loop in which the task sleeps, if it does."""
         self._task: trio.lowlevel.Task | None = None
+        self._error: BaseException | None = None
         self._running = Lock()
         self._running.acquire()
 
     def run(self) -> None:
         """Run the call; the thread does this."""
-        result = outcome.capture(self._call)
+        try:
+            self._result = self._call()
+        except BaseException as error:  # noqa: BLE001 - raised where the task waits
+            self._error = error
         with self._lock:
-            self._outcome = result
+            self._ended = True
         self._running.release()
         if self._token is not None:
             with suppress(trio.RunFinishedError):
@@ -52,7 +55,7 @@ class Job(Generic[T]):
         The call cannot be withdrawn: if the caller is cancelled, it is still carried out.
         """
         with self._lock:
-            if self._outcome is None:
+            if not self._ended:
                 self._token = trio.lowlevel.current_trio_token()
         if self._token is not None:
             self._task = trio.lowlevel.current_task()
@@ -61,8 +64,10 @@ class Job(Generic[T]):
 
     def result_now(self) -> T:
         """Return the result of a call that has ended, or raise its error."""
-        assert self._outcome is not None, "the call has ended"
-        return self._outcome.unwrap()
+        assert self._ended, "the call has ended"
+        if self._error is not None:
+            raise self._error
+        return self._result
 
     def _wake(self) -> None:
         if self._task is not None:
@@ -79,6 +84,7 @@ class WorkerThread:
 
     def __init__(self, name: str) -> None:
         self._name = name
+        self._lock = Lock()
         self._jobs: SimpleQueue[Job[Any] | None] = SimpleQueue()
         self._thread: Thread | None = None
 
@@ -87,7 +93,7 @@ class WorkerThread:
         if self._thread is None:
             self._thread = Thread(target=self._work, name=self._name, daemon=True)
             self._thread.start()
-        job = Job(call)
+        job = Job(call, self._lock)
         self._jobs.put(job)
         return job
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, count
 from logging import WARNING
 from time import perf_counter
-from typing import Any
+from typing import Any, TypeAlias
 
 import trio
 
@@ -29,6 +29,9 @@ from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
+
+Order: TypeAlias = Apply | Restore | Snapshot
+"""The effects for the state machine."""
 
 SLOW_SECONDS = 0.1
 """If a run of commands takes longer, the log names it: heartbeats are late meanwhile."""
@@ -57,20 +60,18 @@ class Applier:
         self._pending = pending
         self._inbox = inbox
         self._snapshots = snapshots
-        self._effects: deque[Apply | Restore | Snapshot] = deque()
+        self._effects: deque[Order] = deque()
         self._has_effects = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
         self._watcher_numbers = count()
 
-    def perform(self, order: Apply | Restore | Snapshot) -> Sequence[Applied]:
+    def perform(self, order: Order) -> Sequence[Applied]:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
-        is_short = isinstance(order, Apply) and _slice_end(order.entries, 0) == len(order.entries)
-        if self._effects or not is_short:
+        if self._effects or type(order) is not Apply or not _is_one_slice(order.entries):
             self._effects.append(order)
             self._has_effects.set()
             return ()
-        assert isinstance(order, Apply)
         self._apply(order.entries)
         return (Applied(self.index),)
 
@@ -121,18 +122,18 @@ class Applier:
             start = stop
 
     def _apply(self, entries: Entries) -> None:
-        results = self._results(entries)
+        only_commands = entries.only_commands()
+        results = self._apply_commands(entries) if only_commands else self._results(entries)
         self.index = entries.last
         self._pending.applied(entries, results)
-        for index, members in _configurations(entries):
-            if not members.joint:
-                self._pending.configured(index)
+        if not only_commands:
+            for index, payload in entries.of_kind(Kind.MEMBERS):
+                if not Members.from_bytes(payload).joint:
+                    self._pending.configured(index)
         self._wake_watchers()
 
     def _results(self, entries: Entries) -> Sequence[Any]:
         """Return one result for each entry; the machine gets only runs of commands."""
-        if entries.kinds.count(Kind.COMMAND) == len(entries):
-            return self._apply_commands(entries)
         results: list[Any] = []
         start = entries.first
         for index, kind in enumerate(entries.kinds, entries.first):
@@ -172,7 +173,7 @@ class Applier:
                 f"{run.last}; its state can no longer be trusted, the server stops: correct the "
                 f"machine, then restart it from its snapshot and log"
             ) from error
-        if len(results) != len(run):
+        if len(results) != len(run.terms):
             raise MachineFailed(
                 f"the state machine returned {len(results)} results for {len(run)} commands, "
                 f"entries {run.first} to {run.last}; the server stops: correct the machine, then "
@@ -259,11 +260,6 @@ def _slice_end(entries: Entries, start: int) -> int:
     return start + max(1, bisect_right(list(sizes), SLICE_BYTES_MAX))
 
 
-def _configurations(entries: Entries) -> list[tuple[Index, Members]]:
-    if Kind.MEMBERS not in entries.kinds:
-        return []
-    return [
-        (entry.index, Members.from_bytes(entry.payload))
-        for entry in entries
-        if entry.kind is Kind.MEMBERS
-    ]
+def _is_one_slice(entries: Entries) -> bool:
+    count = len(entries.terms)
+    return count == 1 or _slice_end(entries, 0) == count

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import repeat
 from math import inf
 from typing import Any, TypeAlias
 
 import outcome
 import trio
 from attrs import define, field
-from trio.lowlevel import current_task, reschedule, wait_task_rescheduled
+from trio.lowlevel import current_task, reschedule
 
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.messages import Index, NodeId, Term
@@ -24,6 +25,7 @@ from quorum.errors import (
     Stopped,
     Superseded,
 )
+from quorum.trio.suspend import suspend
 
 MakeError: TypeAlias = Callable[[], QuorumError]
 """Makes an error. Each caller gets its own, because a shared one would collect all tracebacks."""
@@ -49,58 +51,72 @@ class _Result(outcome.Outcome[Any]):
         return await agen.asend(self.value)
 
 
-@define(eq=False)
+NO_RESULT = _Result(None)
+"""Wakes a task with None, without the cost of a new `outcome.Value`."""
+
+
 class Waiter:
-    """The result that one caller waits for: in a task, or in a callback."""
+    """The result that one caller waits for: in a task, or in a callback.
+
+    Each request creates one, so it has no constructor, and its defaults belong to the class.
+    """
 
     result_count: int = 0
-    """The number of results that the caller expects in a list; 0 for a single, bare result."""
+    """The number of results that make up the answer, as a list; 0: one result, as it is."""
     results: Sequence[Any] = ()
-    """The results that have arrived so far."""
-    _task: trio.lowlevel.Task | None = field(default=None, init=False)
-    """The task that sleeps in `wait`, if any."""
-    _callback: Callable[[outcome.Maybe[Any]], None] | None = field(default=None, init=False)
+    """The results so far, of `result_count`."""
+    _task: trio.lowlevel.Task | None = None
+    """The task that called `wait`. Trio clears its `custom_sleep_data` when the sleep ends."""
+    _callback: Callable[[outcome.Maybe[Any]], None] | None = None
+    _early: outcome.Maybe[Any] | None = None
+    """The outcome, if it came before the caller began to wait."""
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
-        self._task = current_task()
+        if self._early is not None:
+            return _after_checkpoint(self._early)
+        self._task = task = current_task()
+        task.custom_sleep_data = self
         # Awaited by the caller: a coroutine of our own here would cost each of them 5 % more.
-        return wait_task_rescheduled(self._abort)  # noqa: ASYNC105
+        return suspend()
 
     def then(self, callback: Callable[[outcome.Maybe[Any]], None]) -> None:
         """Register a callback for the result, instead of calling `wait`."""
         self._callback = callback
+        if self._early is not None:
+            callback(self._early)
 
     def settle(self, result: object) -> None:
         """Complete the future with a result."""
-        if self._task is not None:
-            reschedule(self._task, _Result(result))
-            self._task = None
-        elif self._callback is not None:
-            self._callback(outcome.Value(result))
+        self._complete(_Result(result))
 
     @staticmethod
-    def settle_all(waiters: Sequence[Waiter], result: object) -> None:
-        """Call `settle` on each waiter, with less work for those that are tasks."""
-        shared = _Result(result)
-        for waiter in waiters:
-            task, waiter._task = waiter._task, None  # noqa: SLF001
-            if task is None:
-                waiter.settle(result)
-            else:
-                reschedule(task, shared)
+    def settle_each(waiters: Sequence[Waiter], results: Iterable[object]) -> None:
+        """Complete each future with its result."""
+        shared = NO_RESULT
+        for waiter, result in zip(waiters, results):  # noqa: B905 - the results may be endless
+            if result is not shared.value:
+                shared = _Result(result)
+            waiter._complete(shared)  # noqa: SLF001
 
     def fail(self, error: QuorumError) -> None:
         """Complete the future with an error."""
-        if self._task is not None:
-            reschedule(self._task, outcome.Error(error))
-            self._task = None
-        elif self._callback is not None:
-            self._callback(outcome.Error(error))
+        self._complete(outcome.Error(error))
 
-    def _abort(self, _: object) -> trio.lowlevel.Abort:
-        self._task = None
-        return trio.lowlevel.Abort.SUCCEEDED
+    def _complete(self, result: Any) -> None:
+        task = self._task
+        if task is not None:
+            if task.custom_sleep_data is self:  # else it was cancelled
+                reschedule(task, result)
+        elif self._callback is not None:
+            self._callback(result)
+        else:
+            self._early = result
+
+
+async def _after_checkpoint(result: outcome.Maybe[Any]) -> Any:
+    await trio.lowlevel.checkpoint()
+    return result.unwrap()
 
 
 @define(eq=False)
@@ -113,6 +129,8 @@ class Group:
     """The commands, until they have an index in the log."""
     size: int = 0
     """Payload bytes of the commands."""
+    has_lists: bool = False
+    """True if a caller waits for a list of results."""
     change: bool = False
     """True for a change of members: it ends with the configuration that follows its entry."""
     leaves: bool = False
@@ -132,7 +150,7 @@ class Group:
 
     def settle(self, result: object) -> None:
         """Give this answer to all callers."""
-        Waiter.settle_all(self.waiters, result)
+        Waiter.settle_each(self.waiters, repeat(result))
         self.waiters.clear()
 
     def fail(self, error: MakeError) -> None:
@@ -143,6 +161,10 @@ class Group:
 
     def hand_out(self, results: Sequence[Any]) -> None:
         """Distribute the results among the callers in order."""
+        if len(results) == len(self.waiters) and not self.has_lists:
+            Waiter.settle_each(self.waiters, results)
+            self.waiters.clear()
+            return
         taken = served = 0
         stop = len(results)
         for waiter in self.waiters:

@@ -17,6 +17,7 @@ from math import inf
 import trio
 
 from quorum.core.events import Event
+from quorum.trio.futures import NO_RESULT
 
 
 class Inbox:
@@ -44,7 +45,7 @@ class Inbox:
         """Wake the loop for events here, or for work elsewhere."""
         self.has_work = True
         if self._taker is not None:
-            trio.lowlevel.reschedule(self._taker)
+            trio.lowlevel.reschedule(self._taker, NO_RESULT)
             self._taker = None
 
     async def wait(self) -> None:
@@ -55,13 +56,14 @@ class Inbox:
         if self.has_work:
             await trio.lowlevel.checkpoint()
         else:
-            await self._sleep()
+            self._taker = trio.lowlevel.current_task()
+            await trio.lowlevel.wait_task_rescheduled(self._abort)
 
     def set_alarm(self, deadline: float) -> None:
         """Replace the time, on trio's clock, at which `run` wakes the loop."""
-        self._deadline = deadline
-        if deadline < self._alarm.deadline:  # noqa: PLR1730 - setting it is slow
+        if deadline < self._deadline and deadline < self._alarm.deadline:
             self._alarm.deadline = deadline
+        self._deadline = deadline
 
     async def run(self) -> None:
         """Wake the loop at its deadlines, until cancelled."""
@@ -78,10 +80,6 @@ class Inbox:
         self.has_work = False
         return events
 
-    async def _sleep(self) -> None:
-        def abort(_: object) -> trio.lowlevel.Abort:
-            self._taker = None
-            return trio.lowlevel.Abort.SUCCEEDED
-
-        self._taker = trio.lowlevel.current_task()
-        await trio.lowlevel.wait_task_rescheduled(abort)
+    def _abort(self, _: object) -> trio.lowlevel.Abort:
+        self._taker = None
+        return trio.lowlevel.Abort.SUCCEEDED

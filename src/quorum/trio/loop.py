@@ -52,7 +52,7 @@ from quorum.log import log_event
 from quorum.machine.state_machine import StateMachine
 from quorum.net.link import Link
 from quorum.storage import IncomingSnapshot, Storage
-from quorum.trio.applier import Applier
+from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
@@ -83,6 +83,7 @@ class Loop:
         self.inbox = Inbox()
         self.lease_reads = LeaseReads(core)
         self.pending = Pending(config)
+        self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         self.snapshots = SnapshotTaker(machine, storage, self.inbox, self.counters)
         self.applier = Applier(machine, storage, self.pending, self.inbox, self.snapshots)
@@ -94,8 +95,9 @@ class Loop:
         """The error that stopped the server, if any."""
         self._idle = False
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
+        self._now = trio.lowlevel.current_clock().current_time
         self._last_leader: NodeId | None = None
-        self._writer = StorageWriter(storage, self.inbox)
+        self._writer = StorageWriter(storage, self._deliver)
         self._sender = SnapshotSender(
             self.id, storage, links, self.snapshots, self.inbox, self.counters
         )
@@ -151,66 +153,96 @@ class Loop:
         while self.failure is None:
             self._turn([*inbox.take(), *pending.gather()])
             await inbox.wait()
-            if pending.deadline <= trio.current_time():
-                pending.expire(trio.current_time())
+            if pending.deadline <= self._now():
+                pending.expire(self._now())
+
+    def _on_request(self) -> None:
+        """Have a new request taken. A lone caller has no batch to wait for, and steps inline."""
+        if self._idle and self.pending.has_lone_caller() and not self.inbox.has_work:
+            self._deliver(self.pending.gather())
+            if len(self.pending):  # else it is done, and the next caller would seem alone, too
+                return
+        self.inbox.wake()
+
+    @trio.lowlevel.enable_ki_protection
+    def _deliver(self, events: Sequence[Event]) -> None:
+        """Give events to the core. An idle server steps inline, which saves a task switch."""
+        if self.inbox.has_work or not self._idle:
+            if self.failure is None:
+                self.inbox.extend(events)
+            return
+        try:
+            self._turn(events)
+        except Exception as error:  # noqa: BLE001 - not this task's: raised by open_server
+            self._fail(error)
 
     def _turn(self, events: Sequence[Event]) -> None:
         """Step the core and perform its effects, until no immediate events are left."""
         self._idle = False
         self.lease_reads.reset()
+        orders: list[Order] = []
         while True:
-            effects = self.core.step(events, now=trio.current_time())
+            effects = self.core.step(events, now=self._now())
             self.counters.steps += 1
-            if not effects or not (events := self._perform(effects)):
+            events = self._perform(effects, orders) if effects else ()
+            if orders and not events:  # last, so that no reply waits for the state machine
+                events, orders = self._run_machine(orders), []
+            if not events:
                 break
-        self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline))
+        core, pending = self.core.deadline, self.pending.deadline
+        self.inbox.set_alarm(min(pending, core))
         self._idle = True
 
-    def _perform(self, effects: Sequence[Effect]) -> list[Event]:
-        """Perform the effects; return the events of those that completed immediately."""
+    def _perform(self, effects: Sequence[Effect], orders: list[Order]) -> Sequence[Event]:
+        """Perform effects, or add them to `orders`; return the event of a write that is done."""
         sends: list[Send] = []
-        orders: list[Apply | Restore | Snapshot] = []
         persist: Persist | None = None
-        for effect in effects:
-            match effect:
-                case Send():
-                    sends.append(effect)
-                case Persist():
-                    persist = effect
-                case Apply() | Restore() | Snapshot():
-                    orders.append(effect)
-                case Admit():
-                    self.pending.admit(effect.tag, effect.first, effect.term)
-                case Answer():
-                    self.pending.answer(effect.tag, effect.index)
-                case Refuse():
-                    self.pending.refuse(effect)
-                case Announce():
-                    self._announce(effect)
-                case SendSnapshot():
-                    assert self._nursery is not None
-                    self._sender.start(effect, self._nursery)
-                case Trim():
-                    self._writer.trim(effect)
-                case Report(event, text, warning):
-                    level = WARNING if warning else INFO
-                    log_event(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
-                case _ as never:
-                    assert_never(never)
-        events: list[Event] = []
+        for effect in effects:  # comparing types is much faster than `match`
+            if type(effect) is Send:
+                sends.append(effect)
+            elif type(effect) is Answer:
+                self.pending.answer(effect.tag, effect.index)
+            elif type(effect) is Persist:
+                persist = effect
+            elif type(effect) is Admit:
+                self.pending.admit(effect.tag, effect.first, effect.term)
+            elif isinstance(effect, (Apply, Restore, Snapshot)):
+                orders.append(effect)
+            else:
+                self._perform_rare(effect)
         if persist is not None and persist.entries is not None:
+            self.counters.entries_written += len(persist.entries.terms)
             self._learn_addresses(persist.entries)  # before messages go to new members
         if sends:  # first, so that the others' disks work while ours does (thesis 10.2.1)
             self.counters.messages_sent += len(sends)
             self._links.send(sends)
-        if persist is not None:
-            self.counters.writes += 1
-            if persist.entries is not None:
-                self.counters.entries_written += len(persist.entries)
-            events += self._writer.persist(persist)
+        if persist is None:
+            return ()
+        self.counters.writes += 1
+        return self._writer.persist(persist)
+
+    def _perform_rare(self, effect: Refuse | Announce | SendSnapshot | Trim | Report) -> None:
+        match effect:
+            case Refuse():
+                self.pending.refuse(effect)
+            case Announce():
+                self._announce(effect)
+            case SendSnapshot():
+                assert self._nursery is not None
+                self._sender.start(effect, self._nursery)
+            case Trim():
+                self._writer.trim(effect)
+            case Report(event, text, warning):
+                level = WARNING if warning else INFO
+                log_event(level, event, "%(server)s %(detail)s", server=self.id, detail=text)
+            case _ as never:
+                assert_never(never)
+
+    def _run_machine(self, orders: Sequence[Order]) -> list[Event]:
+        events: list[Event] = []
         for order in orders:
-            if isinstance(order, Apply):
-                self.counters.entries_applied += len(order.entries)
+            if type(order) is Apply:
+                self.counters.entries_applied += len(order.entries.terms)
             events += self.applier.perform(order)
         return events
 
@@ -244,10 +276,9 @@ class Loop:
 
     def _learn_addresses(self, entries: Entries) -> None:
         """Give the link the addresses of each configuration as soon as it is appended."""
-        if Kind.MEMBERS in entries.kinds:
-            for entry in entries:
-                if entry.kind is Kind.MEMBERS:
-                    self._learn(Members.from_bytes(entry.payload))
+        if not entries.only_commands():
+            for _, payload in entries.of_kind(Kind.MEMBERS):
+                self._learn(Members.from_bytes(payload))
 
     def _learn(self, members: Members) -> None:
         for peer, address in members.addresses:
@@ -262,17 +293,9 @@ class Loop:
         return self.core.identity
 
     def received(self, events: Sequence[Received]) -> None:
-        """See `Receiver.received`. An idle server steps inline, which saves a task switch."""
+        """See `Receiver.received`."""
         self.counters.messages_received += len(events)
-        if self.failure is not None:
-            return
-        if self.inbox.has_work or not self._idle:
-            self.inbox.extend(events)
-            return
-        try:
-            self._turn(events)
-        except Exception as error:  # noqa: BLE001 - not the reader's: raised by open_server
-            self._fail(error)
+        self._deliver(events)
 
     def part_received(self, peer: NodeId) -> None:
         """See `Receiver.part_received`."""

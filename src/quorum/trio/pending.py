@@ -51,6 +51,9 @@ from quorum.trio.futures import (
 DOUBT_TIMEOUTS = 10
 """Election timeouts for which a proposal waits for its result after the leader was lost."""
 
+LONE_BATCHES = 8
+"""After so many batches in a row with a single request, the next one is expected to be alone."""
+
 
 class Pending:
     """All requests of one server that have no answer yet."""
@@ -66,6 +69,10 @@ class Pending:
         self._asked: dict[Tag, Group] = {}
         self._admitted: list[Group] = []
         self._closed: MakeError | None = None
+        self._entries_max = min(config.entries_max, COMMANDS_MAX)
+        self._lone_batches = 0
+        self.on_request: Callable[[], None] = lambda: None
+        """Called when `gather` has a new event. It may complete the request at once."""
         self.silent_voters: Callable[[], tuple[NodeId, ...]] = tuple
         """Returns the voters that do not answer, for the texts of errors."""
         self.deadline: float = inf
@@ -73,6 +80,10 @@ class Pending:
 
     def __len__(self) -> int:
         return self._waiting
+
+    def has_lone_caller(self) -> bool:
+        """Return True if requests have come one at a time recently, and still do."""
+        return self._waiting == 1 and self._lone_batches >= LONE_BATCHES
 
     # Requests of callers.
 
@@ -84,6 +95,8 @@ class Pending:
         waiter = Waiter()
         group.waiters.append(waiter)
         group.commands.append(command)
+        if len(group.waiters) == 1:
+            self.on_request()
         return waiter
 
     def propose_many(self, commands: Sequence[bytes]) -> Waiter:
@@ -92,19 +105,27 @@ class Pending:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
             raise TypeError("commands are bytes, all of them")
-        waiter = Waiter(len(commands))
+        waiter = Waiter()
+        waiter.result_count = len(commands)
         group = self._group_with_room(len(commands), sum(map(len, commands)))
         group.waiters.append(waiter)
         group.commands.extend(commands)
+        group.has_lists = True
+        self.on_request()
         return waiter
 
     def read(self, *, lease: bool = False, max_age: float = 0.0) -> Waiter:
         """Request a read barrier. Equal requests of one turn share one round (thesis 6.4)."""
-        waiter = self._new_waiter()
+        if self._waiting >= self._waiting_max:
+            self._reject()
+        self._waiting += 1
+        waiter = Waiter()
         group = self._readers.get((lease, max_age))
         if group is None:
-            group = self._readers[lease, max_age] = Group()
-        group.waiters.append(waiter)
+            self._readers[lease, max_age] = Group([waiter])
+            self.on_request()
+        else:
+            group.waiters.append(waiter)
         return waiter
 
     def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> Waiter:
@@ -118,18 +139,21 @@ class Pending:
         waiter = self._new_waiter()
         tag = self._ask(Group([waiter], change=True, leaves=leaves))
         self._events.append(MembersProposed(tag, members, expected))
+        self.on_request()
         return waiter
 
     def upgrade(self, version: int) -> Waiter:
         """Request that the cluster uses a version of the machine from now on."""
         waiter = self._new_waiter()
         self._events.append(UpgradeProposed(self._ask(Group([waiter])), version))
+        self.on_request()
         return waiter
 
     def transfer(self, to: NodeId) -> Waiter:
         """Request a transfer of leadership."""
         waiter = self._new_waiter()
         self._events.append(TransferRequested(self._ask(Group([waiter])), to))
+        self.on_request()
         return waiter
 
     def gather(self) -> list[Event]:
@@ -141,6 +165,8 @@ class Pending:
         for (lease, max_age), group in self._readers.items():
             events.append(ReadRequested(self._ask(group), lease, max_age))
         self._readers.clear()
+        if events:
+            self._lone_batches = self._lone_batches + 1 if self._waiting == 1 else 0
         return events
 
     # Answers of the core.
@@ -270,7 +296,7 @@ class Pending:
         if self._gathered:
             group = self._gathered[-1]
             if (
-                len(group.commands) + entries <= min(self._config.entries_max, COMMANDS_MAX)
+                len(group.commands) + entries <= self._entries_max
                 and group.size + size <= self._config.message_bytes_max
             ):
                 group.size += size
@@ -314,7 +340,8 @@ class Pending:
         group.fail(error)
 
     def _sweep(self) -> None:
-        self._admitted = [group for group in self._admitted if group.waiters]
+        if self._admitted:
+            self._admitted = [group for group in self._admitted if group.waiters]
 
 
 def _count_from(terms: Sequence[Term], start: int, stop: int, term: Term) -> int:

@@ -50,7 +50,6 @@ class Server:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._pending = loop.pending
-        self._inbox = loop.inbox
 
     # Requests.
 
@@ -61,13 +60,11 @@ class Server:
         `AppliedWithoutResult` or `Stopped`; `ValueError` for a command above
         `Config.command_bytes_max`.
         """
-        return succeeded(await self.submit(command).wait())
+        return succeeded(await self._pending.propose(command).wait())
 
     def submit(self, command: bytes) -> Waiter:
         """Start a proposal and return its future, without waiting for the result."""
-        waiter = self._pending.propose(command)
-        self._inbox.wake()
-        return waiter
+        return self._pending.propose(command)
 
     async def propose_many(self, commands: Sequence[bytes]) -> list[Any]:
         """Replicate commands next to each other, in one round, and return all the results.
@@ -81,7 +78,6 @@ class Server:
             await trio.lowlevel.checkpoint()
             return []
         waiter = self._pending.propose_many(commands)
-        self._inbox.wake()
         results: list[Any] = await waiter.wait()
         return results
 
@@ -100,7 +96,6 @@ class Server:
         if lease and (leased := self._loop.lease_reads.read()) is not None:
             return leased
         waiter = self._pending.read(lease=lease, max_age=max_age)
-        self._inbox.wake()
         index: Index = await waiter.wait()
         return index
 
@@ -123,7 +118,6 @@ class Server:
                 raise ValueError(f"nothing was changed: the address of {name}: {error}") from error
         leaves = self.id not in members.everyone
         waiter = self._pending.change(members, expected, leaves=leaves)
-        self._inbox.wake()
         index: Index = await waiter.wait()
         return index
 
@@ -190,7 +184,6 @@ class Server:
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
         waiter = self._pending.upgrade(version)
-        self._inbox.wake()
         await waiter.wait()
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
@@ -203,7 +196,6 @@ class Server:
         It returns when the target leads. Otherwise it raises `ChangeRefused` or `NotLeader`.
         """
         waiter = self._pending.transfer(to or self._best_successor())
-        self._inbox.wake()
         await waiter.wait()
 
     async def take_snapshot(self) -> Index:

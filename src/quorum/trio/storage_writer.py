@@ -7,22 +7,21 @@ single proposal costs no task switch.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import trio
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Persisted
 from quorum.storage import Storage
-from quorum.trio.inbox import Inbox
 
 
 class StorageWriter:
     """Performs the `Persist` and `Trim` effects for one storage."""
 
-    def __init__(self, storage: Storage, inbox: Inbox) -> None:
+    def __init__(self, storage: Storage, deliver: Callable[[Sequence[Persisted]], None]) -> None:
         self._storage = storage
-        self._inbox = inbox
+        self._deliver = deliver
         self._persists: list[Persist] = []
         self._trim: Trim | None = None
         self._is_writing = False
@@ -30,7 +29,7 @@ class StorageWriter:
         self._trim_ordered = trio.Event()
 
     def persist(self, order: Persist) -> Sequence[Persisted]:
-        """Make this durable. Return the event if that is done; else the inbox gets it later."""
+        """Make this durable. Return the event if that is done; else it is delivered later."""
         if not self._is_writing and self._storage.persist_nowait(order):
             return (Persisted(order.ticket),)
         self._persists.append(order)
@@ -52,7 +51,7 @@ class StorageWriter:
                 while self._persists:
                     batch, self._persists = self._persists, []
                     await self._storage.persist(batch)
-                    self._inbox.put(Persisted(batch[-1].ticket))
+                    self._deliver((Persisted(batch[-1].ticket),))
                 self._persist_ordered = trio.Event()
                 self._is_writing = False
 

@@ -31,10 +31,6 @@ P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
 
-WAKE_CHAINS = 2
-"""Threads that are woken at a time. Only one of them can have the interpreter's lock. If all were
-woken together, each would fall asleep again to wait for it, and so would the trio thread."""
-
 
 class Sleeper:
     """A thread that waits for a result."""
@@ -100,8 +96,10 @@ class ThreadCallers(Callers[Sleeper]):
             self._post(start, sleeper)
             if not self._answered:  # else the last of these threads flushes, for one large batch
                 self.portal.flush()
-            seconds = -1 if deadline == inf else max(0.0, deadline - monotonic())
-            sleeper.asleep.acquire(timeout=seconds)
+            if deadline == inf:
+                sleeper.asleep.acquire()
+            else:
+                sleeper.asleep.acquire(timeout=max(0.0, deadline - monotonic()))
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
             sleeper.is_awake = True
@@ -143,11 +141,14 @@ class ThreadCallers(Callers[Sleeper]):
         for sleeper, result in self._take_results():
             sleeper.result = result
             self._answered.append(sleeper)
-        for _ in range(WAKE_CHAINS):
-            self._wake_next()
+        self._wake_next()
 
     def _wake_next(self) -> None:
-        """Wake one thread that has its result; that thread wakes the next one."""
+        """Wake one thread that has its result; that thread wakes the next one.
+
+        Only one thread can have the interpreter's lock. If several were woken together, each would
+        fall asleep again to wait for it, and so would the trio thread.
+        """
         while self._answered:
             try:
                 sleeper = self._answered.popleft()

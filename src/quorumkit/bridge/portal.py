@@ -30,6 +30,10 @@ Start: TypeAlias = Callable[[Reply[T]], object]
 EXIT_SECONDS: Final = 10.0
 """The time that an exiting interpreter waits for context managers that are still open."""
 
+_FORKS: Final[list[None]] = []
+"""It grows in each forked process. Unlike `os.getpid` it is read without a system call."""
+os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
+
 
 class Ended(Exception):
     """A call failed because its context manager has ended, or is in another process.
@@ -68,7 +72,7 @@ class Portal:
         """The error that ended the loop, if any; known once `_ended` is set."""
         self._refused: deque[tuple[Ended, Reply[Any]]] = deque()
         """Calls that fail as soon as `_problem` is known."""
-        self._process = os.getpid()
+        self._forks = len(_FORKS)
         self.thread = get_ident()
         """The identifier of the thread that runs trio."""
         self.open_blocks: dict[trio.Event, trio.Event] = {}
@@ -81,11 +85,11 @@ class Portal:
     @property
     def ended(self) -> bool:
         """True if no further calls are started, or this is a forked process."""
-        return self._ending or self._process != os.getpid()
+        return self._ending or self._forks != len(_FORKS)
 
     def post(self, start: Start[T], reply: Reply[T]) -> None:
         """Queue a call until `flush`. `reply` gets its result or error in any case."""
-        if self._process != os.getpid():
+        if self._forks != len(_FORKS):
             raise Ended(
                 "this process was forked, and its context manager is in the parent process: open "
                 "another one here"

@@ -21,6 +21,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from quorum.errors import ConfigError
+from quorum.testing.simulation import run
 
 ABC = Members(voters=("a", "b", "c"))
 
@@ -64,6 +65,12 @@ def test_a_campaign_at_the_start_is_a_pre_vote():
     assert not persists(effects)
     with pytest.raises(ConfigError, match="excludes lease_drift"):
         make(campaign_at_start=True, lease_drift=0.1)
+
+
+def test_campaigns_at_the_start_keep_all_invariants():
+    """The simulator restarts servers at any moment."""
+    for seed in range(1, 9):
+        assert run(seed, steps=400, config=Config(campaign_at_start=True)).violations == []
 
 
 def test_a_leader_whose_process_has_ended_is_not_waited_for():

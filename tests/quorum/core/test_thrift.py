@@ -8,6 +8,7 @@ from attrs import evolve
 from quorum.config import Config
 from quorum.core.effects import Answer
 from quorum.core.events import ReadRequested
+from quorum.core.thrift import DELAYS_MAX
 
 CONFIG = Config(thrifty_after=3, forward=True)
 
@@ -46,6 +47,17 @@ def test_a_pause_ends_thrifty_rounds(make_group):
     assert write(group) == {"b", "c"}
 
 
+def test_one_slow_round_does_not_end_a_long_series(make_group):
+    """Only that round goes to all followers."""
+    group = busy(make_group("abc", CONFIG))
+    for _ in range(10):
+        write(group)
+    group.pass_time(1.5 * CONFIG.commit_delay)
+    write(group)
+
+    assert len(write(group)) == 1
+
+
 def test_no_follower_is_deferred_without_a_commit_delay(make_group):
     """`commit_delay=0` disables thrifty rounds."""
     assert write(busy(make_group("abc", evolve(CONFIG, commit_delay=0.0)))) == {"b", "c"}
@@ -72,11 +84,12 @@ def test_a_follower_with_a_stalled_disk_is_not_chosen_again(make_group):
     group = busy(make_group("abc", CONFIG))
     group.now += CONFIG.commit_delay / 2
     group.slow_disks = write(group)
-    write(group)
-    group.pass_time(CONFIG.commit_delay * 0.6)
+    for _ in range(2 * DELAYS_MAX):  # further rounds do not postpone the choice for ever
+        write(group)
+        group.pass_time(CONFIG.commit_delay * 0.6)
 
     assert write(group) == {"b", "c"} - group.slow_disks
-    assert len(group.applied["a"]) == 8
+    assert len(group.applied["a"]) == 7 + 2 * DELAYS_MAX
 
 
 @pytest.mark.parametrize("reads", [True, False])

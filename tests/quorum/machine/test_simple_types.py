@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from types import GenericAlias
 from typing import Any, Literal
 
 import cbor2
@@ -52,7 +53,7 @@ def test_both_converters_agree(kind, value):
 @pytest.mark.parametrize("kind", [Any, list, set[int], tuple[int, ...], int | str, Lease[Any]])
 def test_other_types_are_left_to_cattrs(kind):
     """One such part is enough."""
-    assert simple_hooks(list[kind]) is None
+    assert simple_hooks(GenericAlias(list, kind)) is None
 
 
 def test_patroni_does_not_load_cattrs():

@@ -164,7 +164,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
     gate.issued, gate.persisted, gate.hard = gate.issued - past, 0, max(0, gate.hard - past)
     for write in gate._writes:
         write.ticket -= past
-    gate._held = deque((max(0, ticket - past), send) for ticket, send in gate._held)
+    gate.held = deque((max(0, ticket - past), send) for ticket, send in gate.held)
     disk.queue = [
         evolve(order, ticket=order.ticket - past) if isinstance(order, Persist) else order
         for order in disk.queue
@@ -184,7 +184,7 @@ def _normalise(state: State, disk: SimulatedDisk, *, rounds: bool, leases: bool)
     if not state.config.check_quorum:
         state.heard = float("-inf")
     state.run = None
-    state.quick_rounds = 0
+    state.quick_rounds, state.deferred_until = 0, 0.0
 
 
 def _calm(message: Message) -> Message:

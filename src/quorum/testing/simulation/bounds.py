@@ -29,7 +29,7 @@ LIMITS: dict[str, int | str] = {
     "inflight": "inflight_max",
     "seen_forwards": SEEN_FORWARDS_MAX,
     "warned": WARNING_KINDS_MAX,
-    "_held": HELD_MAX,
+    "held": HELD_MAX,
     "_writes": UNCOMMITTED_ENTRIES_MAX,
 }
 """The most items in each collection: a number, or the name of a setting."""
