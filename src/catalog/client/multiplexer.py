@@ -209,6 +209,7 @@ class Session:
     def _take(self, answer: FollowedNews, asked: float) -> None:
         if not answer.known:
             raise Unavailable("another server answers now, or an answer was lost")
+        self._id = answer.session or self._id
         # The answer has aged in transit, or while this process was paused. Only the time that the
         # server held the request is known, so count all the rest as the return trip.
         answered = min(asked + answer.held, trio.current_time())

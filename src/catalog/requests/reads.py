@@ -400,6 +400,8 @@ class FollowedNews:
     """See `News.held`."""
     denied: tuple[tuple[int, str], ...] = ()
     """The subscriptions that the token does not permit, with the reasons. The others continue."""
+    session: str = ""
+    """The ID for all further requests; only the last result of the first poll has it."""
 
 
 @request(needs=FILTERED)
@@ -413,7 +415,7 @@ class FollowMany(Streaming, Request[FollowedNews]):
     """
 
     id: str = field(validator=check_name)
-    """The session's ID, chosen at random by the caller."""
+    """A random ID for the first poll, and then `FollowedNews.session`."""
     poll: int = 0
     """The number of this poll, from 1. 0: only add and cancel subscriptions. The server refuses a
     repeated poll, because the results of the first attempt may have been lost."""

@@ -22,6 +22,7 @@ from catalog.requests import (
 )
 from catalog.server.replica import Replica, topic_of
 from catalog.values.limits import INTERVAL_SECONDS_MIN
+from catalog.values.unchecked import replaced
 from quorumkit.wakeup import Wakeup
 
 KEPT_SECONDS: Final = 60.0
@@ -81,17 +82,21 @@ class Subscriptions:
         begun = trio.current_time()
         added: dict[int, Follow | FollowKeys] = dict((*request.services, *request.prefixes))
         await self._replica.prepare_subscriber(new=any(one.after is None for one in added.values()))
-        client = self._clients.get(request.id) or Client(begun)
+        # A repeated first poll may reach two servers. Only the one that answered may continue.
+        first = request.poll == 1
+        session = f"{request.id}@{self._replica.server.id}" if first else request.id
+        client = self._clients.get(session) or Client(begun)
         if not client.accepts(request.poll):
             return FollowedNews(known=False)
-        self._clients.pop(request.id, None)
+        self._clients.pop(session, None)
         self._remove_old(begun)
-        self._clients[request.id], client.used = client, begun
+        self._clients[session], client.used = client, begun
         for number in request.cancelled:
             self._remove(client, number)
         for number, one in added.items():
             self._add(client, number, one)
-        return await self._poll(client, request, begun) if request.poll else FollowedNews()
+        news = await self._poll(client, request, begun) if request.poll else FollowedNews()
+        return replaced(news, session=session) if first else news
 
     async def _poll(self, client: Client, request: FollowMany, begun: float) -> FollowedNews:
         """Push changes until the time or a limit is reached, and return the last ones."""

@@ -257,3 +257,13 @@ async def test_a_reader_that_paused_notices_a_new_cluster(replica, subscribing, 
 
     with trio.fail_after(20):
         assert 3 == (await anext(web)).instances[0].service.port
+
+
+async def test_only_the_server_that_answered_continues(replica, write, nursery, autojump_clock):
+    """The answer of the other server was lost, so its cursors are not those of the client."""
+    other = LocalReplica(write, nursery, name="other")
+    await other(FollowMany("id", 1))
+    second = FollowMany((await replica(FollowMany("id", 1))).session, 2)
+
+    assert not (await other(second)).known
+    assert (await replica(second)).known

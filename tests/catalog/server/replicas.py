@@ -16,7 +16,8 @@ __all__ = ["LocalReplica"]
 class RaftServer:
     """A leader whose replica has everything."""
 
-    leader = "s"
+    def __init__(self, name: str) -> None:
+        self.id = self.leader = name
 
     async def read_barrier(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -25,7 +26,8 @@ class RaftServer:
 class LocalReplica:
     """Answers requests like a server."""
 
-    def __init__(self, write, nursery: trio.Nursery) -> None:
+    def __init__(self, write, nursery: trio.Nursery, name: str = "s") -> None:
+        self._name = name
         self.registry = WatchedRegistry()
         self.requests: list[object] = []
         self._error: Exception | None = None
@@ -36,7 +38,7 @@ class LocalReplica:
 
     def restart(self, epoch: str = "epoch") -> None:
         """Forget the clients, as another server would."""
-        replica = Replica(RaftServer(), self.registry, epoch)  # type: ignore[arg-type]
+        replica = Replica(RaftServer(self._name), self.registry, epoch)  # type: ignore[arg-type]
         self.subscriptions = Subscriptions(replica)
         self._handlers = handlers_of(replica, self.subscriptions)
         self._nursery.start_soon(replica.run)
