@@ -32,6 +32,15 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
     assert done.stdout.strip()
 
 
+def test_the_floor_serves_all_workloads_of_the_comparison():
+    """It is measured like a peer."""
+    line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
+    line += ["--against", f"floor={sys.executable} -m benchmarks.floor_node"]
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=400, check=True)
+
+    assert "floor" in done.stdout
+
+
 def test_a_benchmark_of_another_name_is_refused_with_the_list():
     """The status is 2, as for any invalid command line."""
     line = [sys.executable, "-m", "benchmarks", "everything"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -14,7 +13,7 @@ from contextlib import (
 from contextvars import ContextVar
 from functools import update_wrapper
 from math import inf
-from threading import Lock, get_ident
+from threading import get_ident
 from time import monotonic
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -24,26 +23,13 @@ from outcome import Maybe
 from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
+from quorumkit.bridge.wake_chain import Sleeper, WakeChain
 
 A = TypeVar("A")
 F = TypeVar("F")
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
-
-
-class Sleeper:
-    """A thread that waits for a result."""
-
-    __slots__ = ("asleep", "is_awake", "result")
-
-    def __init__(self) -> None:
-        self.result: Maybe[Any] | None = None
-        self.is_awake = False
-        self.asleep = Lock()
-        """Held until there is a result."""
-        self.asleep.acquire()
-
 
 _deadline: ContextVar[float] = ContextVar("deadline", default=inf)
 
@@ -81,8 +67,7 @@ class ThreadCallers(Callers[Sleeper]):
         self, portal: Portal, make_error: MakeError, managers: Sequence[object] = ()
     ) -> None:
         super().__init__(portal, make_error, managers)
-        self._answered: deque[Sleeper] = deque()
-        """Threads that have their results and still sleep."""
+        self._chain = WakeChain(portal)
 
     def wait(
         self, start: Start[T], scope: trio.CancelScope | None = None, *, writes: bool = True
@@ -94,16 +79,14 @@ class ThreadCallers(Callers[Sleeper]):
         result: Maybe[T] | None = None
         try:
             self._post(start, sleeper)
-            if not self._answered:  # else the last of these threads flushes, for one large batch
-                self.portal.flush()
+            self._chain.before_sleep()
             if deadline == inf:
                 sleeper.asleep.acquire()
             else:
                 sleeper.asleep.acquire(timeout=max(0.0, deadline - monotonic()))
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
-            sleeper.is_awake = True
-            self._wake_next()
+            self._chain.after_sleep(sleeper)
             if result is None and scope is not None:
                 self.portal.cancel(scope)
         if result is None:
@@ -138,26 +121,7 @@ class ThreadCallers(Callers[Sleeper]):
             _deadline.reset(token)
 
     def _deliver(self) -> None:
-        for sleeper, result in self._take_results():
-            sleeper.result = result
-            self._answered.append(sleeper)
-        self._wake_next()
-
-    def _wake_next(self) -> None:
-        """Wake one thread that has its result; that thread wakes the next one.
-
-        Only one thread can have the interpreter's lock. If several were woken together, each would
-        fall asleep again to wait for it, and so would the trio thread.
-        """
-        while self._answered:
-            try:
-                sleeper = self._answered.popleft()
-            except IndexError:  # another thread took the last one
-                break
-            sleeper.asleep.release()
-            if not sleeper.is_awake:  # else it has given up, and wakes no other
-                return
-        self.portal.flush()
+        self._chain.deliver(self._take_results())
 
 
 class ThreadIterator(Iterator[T]):

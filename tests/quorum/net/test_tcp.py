@@ -732,7 +732,7 @@ async def test_a_large_snapshot_goes_from_disk_to_disk_and_a_cut_one_leaves_noth
         await start_over_tcp(cluster, addresses, laggard)
         assert commands == await cluster.agree()
         assert 1 <= cluster.servers[laggard].counters().snapshots_received
-        assert [] == drafts()
+        await wait_until(lambda: not drafts())  # it may be saving a snapshot of its own
 
 
 async def test_addresses_travel_in_the_configuration(real_cluster):
