@@ -365,7 +365,7 @@ class AntiEntropy:
                 error.args = (f"{why}; the agent keeps the change, and publishes it when it can",)
             raise
         if key in self._errors:
-            self._wakeup.set()  # `run` writes what the caller restores
+            self._wakeup.set()  # the caller may undo its change, which `run` then writes
             raise self._errors[key]
         return index
 

@@ -22,8 +22,8 @@ async def write_batches(
     Args:
         ask: sends the commands.
         changes: commands with the registrations that they belong to.
-        tokens: the tokens by which these were registered. Whatever was removed, and whatever is
-            about the node, is written with the agent's own.
+        tokens: the ACL token of each registration. Deregistrations and changes to the node are
+            written with the agent's own token.
 
     """
     index, errors = 0, dict[str, CatalogError]()

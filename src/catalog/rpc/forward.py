@@ -45,7 +45,7 @@ PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause between two attempts."""
 HINT_SECONDS: Final = 1.0
 HINT_WRITES_MIN: Final = 6
-"""An agent with this many writes within that time sends them to the leader until it is quiet."""
+"""An agent writes directly to the leader while it makes this many writes per `HINT_SECONDS`."""
 NO_SERVER: Final = (
     "no server is known, and this request needs servers: check that this agent has joined its "
     "cluster. In a cluster without servers, set `serverless` on all agents"

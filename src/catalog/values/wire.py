@@ -284,7 +284,7 @@ class Cache(dict[Any, Any]):
 
 
 def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
-    """Embed values of this kind as bytes that are made once, and read once while they are equal.
+    """Embed values of this kind as bytes, and cache both their encoding and their decoding.
 
     They are immutable, and most of them are sent to many readers.
     """

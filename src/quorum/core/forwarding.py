@@ -2,7 +2,7 @@
 
 Changes of members and versions are always forwarded, commands only with `Config.forward`. The
 leader appends the entries as its own and answers with their index. From then on the follower's
-caller waits, as a leader's would, for what is applied at that index here. A request or an answer
+caller waits until the follower has applied the entry at that index. A request or an answer
 may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`.
 """
 

@@ -178,7 +178,7 @@ def advance_commit(state: State) -> None:
 def replicate(state: State) -> None:
     """Send each follower the entries that fit into its window, or a heartbeat if one is due."""
     notice = state.now >= state.commit_notice
-    awaited = state.reads[-1].round if state.reads else 0  # by the newest read
+    awaited = state.reads[-1].round if state.reads else 0  # the newest read waits for this round
     if state.beat:
         state.heartbeat_deadline = state.now + state.config.heartbeat
         awaited = state.round + 1

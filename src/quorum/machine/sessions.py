@@ -21,8 +21,8 @@ cluster time (see `Entries.stamps`). If the table is full, opening a session evi
 recently active one. All replicas see the same timestamps, so they end the same sessions at the same
 entry. A command of an ended session is always refused, because it could be a duplicate.
 
-**Runs.** Commands that are new go to the machine in runs, as they came; an entry that is not for
-the machine ends a run. A command without an envelope passes through unchanged.
+**Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
+duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
 `benchmarks/sessions.py` measures about 2 µs for a command in a session, 0.05 µs for one without.
 """
 

@@ -157,10 +157,12 @@ class Loop:
                 pending.expire(self._now())
 
     def _on_request(self) -> None:
-        """Have a new request taken. A lone caller has no batch to wait for, and steps inline."""
+        """Wake the loop for a new request, or step the core at once if there is only one caller."""
         if self._idle and self.pending.has_lone_caller() and not self.inbox.has_work:
             self._deliver(self.pending.gather())
-            if len(self.pending):  # else it is done, and the next caller would seem alone, too
+            # If the request has finished already, wake the loop so that the next ones are batched.
+            # Otherwise each caller would seem to be the only one.
+            if len(self.pending):
                 return
         self.inbox.wake()
 
@@ -173,7 +175,7 @@ class Loop:
             return
         try:
             self._turn(events)
-        except Exception as error:  # noqa: BLE001 - not this task's: raised by open_server
+        except Exception as error:  # noqa: BLE001 - open_server raises it, instead of this task
             self._fail(error)
 
     def _turn(self, events: Sequence[Event]) -> None:

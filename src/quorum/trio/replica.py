@@ -43,7 +43,7 @@ WINDOW_MAX: Final = 1024
 must not change."""
 
 RESULT_BYTES_MAX: Final = 8 << 20
-"""Bytes of a result: as many as a command may have, so that every value that was stored can be
+"""The size limit of a result. It equals the default for commands, so any stored value can be
 returned. Snapshots contain this number, too."""
 
 TIMEOUTS_MAX: Final = 30
@@ -77,7 +77,7 @@ class Replica(Generic[S]):
     ) -> R:
         """Apply a command exactly once on every server, and return its local result.
 
-        If the caller is cancelled, the command has been applied once, or may yet be, or never will.
+        If the caller is cancelled, the command is applied at most once, possibly later.
 
         Raises:
             TypeError: the object has no such command, or an argument cannot be encoded; nothing was

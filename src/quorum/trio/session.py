@@ -71,8 +71,8 @@ class Session:
     async def propose(self, command: bytes) -> Any:
         """Have a command applied once; return its result.
 
-        A caller that is cancelled gives its command up: it has been applied once, or may yet be, or
-        never will, but not twice.
+        If the caller is cancelled, the command is not sent again. It is applied at most once,
+        possibly after the cancellation.
 
         Raises:
             CommandFailed: it was applied, and the state machine answered with an error.

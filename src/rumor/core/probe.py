@@ -11,7 +11,7 @@
 Targets are taken from a shuffled list, not chosen at random each time. This bounds the time until a
 failure is detected (§4.3). A target that has not answered at the end of the period is suspected. An
 answer over a stream counts (an addition of memberlist): if only datagrams are blocked, no member is
-dead. The member's local health stretches all its times.
+dead. A member with poor local health lengthens its probe interval and its probe timeout.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def begin_period(state: State) -> None:
     state.schedule.set((Due.PROBE, 0), state.now + scale * config.probe_interval)
     target = _next_target(state)
     if target is None:
-        state.awareness.improve()  # no successful probe can lower the score
+        state.awareness.improve()  # a member that is alone cannot recover through probes
         return
     if scale == 1 and state.members.size == len(state.members):
         _postpone_chores(state)
@@ -92,7 +92,7 @@ def ask_helpers(state: State) -> None:
         probe.ticket = state.next_sequence()
         ping = StreamPing(probe.target)
         state.effects.append(SendRequest(probe.ticket, target.address, probe.target, ping))
-    # A process that was stopped in between gives the helpers their full time.
+    # If this process was paused after the ping, extend the period so the helpers can answer.
     end = max(
         probe.started + probe.scale * config.probe_interval,
         state.now + probe.scale * (config.probe_interval - config.probe_timeout),
@@ -174,7 +174,8 @@ def on_stream_ack(state: State, ticket: int, reply: Reply) -> None:
         state.probe = None
         state.counts.probes_by_stream += 1
         reachability.on_indirect_answer(state, probe.target)
-        anti_entropy.compare_with(state, probe.target)  # no ping can compare the lists
+        # Pings carry the member list's fingerprint, but they are being lost. Use a stream instead.
+        anti_entropy.compare_with(state, probe.target)
 
 
 def on_nack(state: State, nack: Nack) -> None:
