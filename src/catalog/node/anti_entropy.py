@@ -120,7 +120,7 @@ class AntiEntropy:
         before = local.registrations.get(service.id)
         if before is not None and request.owner and request.owner < before.owner:
             return self._index  # another owner has taken over: see `Register.owner`
-        before = evolve(before or Registration())  # a copy, to undo a refused registration
+        before = evolve(before) if before else Registration()  # a copy, to undo a refusal
         known = before.service
         if known is None and not is_host_name(service.name):
             log.warning(

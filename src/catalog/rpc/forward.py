@@ -156,8 +156,8 @@ class ServerRoute:
             return await handler(request)
         if request.ANSWERER is Answerer.LEADER:
             raise Indeterminate(
-                f"the write was not acknowledged by a majority within {seconds:g} s; it may be "
-                f"yet: read the state before a retry"
+                f"the write was not acknowledged by a majority within {seconds:g} s; it may "
+                f"still be applied: read the state before a retry"
             )
         raise NoLeader(f"no majority answered within {seconds:g} s: {self.outage()}")
 

@@ -339,7 +339,7 @@ class Sessions:
             return kept.recall
         window = self._limits.window_max
         if sequence - session.below >= window:
-            reason = f"number {sequence} is not within {window} from {session.below} on"
+            reason = f"command {sequence} is outside the window of {window} from {session.below}"
             return partial(Failed, f"{reason}; nothing was applied: wait for earlier results")
         kept = session.results[sequence] = _ResultSlot()
         return kept

@@ -104,7 +104,7 @@ class Pending:
         if len(commands) > COMMANDS_MAX:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
-            raise TypeError("commands are bytes, all of them")
+            raise TypeError("each command must be bytes; nothing was proposed")
         waiter = Waiter()
         waiter.result_count = len(commands)
         group = self._group_with_room(len(commands), sum(map(len, commands)))

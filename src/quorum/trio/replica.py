@@ -139,7 +139,7 @@ class Replica(Generic[S]):
         for name in field_names(state.__class__) or ():
             if getattr(state, name) is chosen:
                 return Replica(self._session, (*self._path, name))
-        raise TypeError(f"{chosen!r:.100} is in no field of {type(state).__name__}")
+        raise TypeError(f"{chosen!r:.100} is not the value of a field of {type(state).__name__}")
 
     @property
     def _state(self) -> Any:

@@ -130,7 +130,7 @@ class Session:
 
     def _make_expired(self, in_doubt: bool) -> SessionExpired:  # noqa: FBT001 - see FinalError
         if in_doubt:
-            fate = "it may have happened before that, and will not any more: read the state"
+            fate = "it may have been applied earlier, but cannot be applied later: read the state"
         else:
             fate = "it never happened, and will not"
         return SessionExpired(

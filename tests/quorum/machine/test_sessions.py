@@ -156,7 +156,7 @@ def test_numbers_beyond_the_window_are_refused(feed, sessions):
     assert (1, "d") == feed(command_request(1, 4, 1, b"d"))
     refused = feed(command_request(1, 5, 1, b"e"))
     assert isinstance(refused, Failed)
-    assert "number 5 is not within 4 from 1 on; nothing was applied" in refused.reason
+    assert "command 5 is outside the window of 4 from 1; nothing was applied" in refused.reason
     assert (2, "e") == feed(command_request(1, 5, 2, b"e"))
     assert ["d", "e"] == lines(sessions)
 
@@ -472,7 +472,7 @@ def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
             cut.restore(snapshot)
             assert snapshot == snapshot_bytes(cut)
     for result, one in zip(results[0], expected, strict=True):
-        if not (isinstance(result, Failed) and "not within" in result.reason and one is None):
+        if not (isinstance(result, Failed) and "the window" in result.reason and one is None):
             assert one == result
     assert results[0] == results[1]
     assert model.applied == lines(singly) == lines(cut)

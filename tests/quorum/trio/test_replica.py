@@ -327,7 +327,7 @@ async def test_parts_are_used_like_the_whole(nursery, autojump_clock):
     left, right = pairs[0].part(lambda pair: pair.left), pairs[1].part(lambda pair: pair.right)
     assert (1, 2) == (await left.do(Counter.add, 1), await right.do(Counter.add, 2))
     assert (1, 2) == await pairs[2].read(lambda pair: (pair.left.total, pair.right.total))
-    with pytest.raises(TypeError, match="is in no field of Pair"):
+    with pytest.raises(TypeError, match="is not the value of a field of Pair"):
         pairs[0].part(lambda pair: Counter())
 
 
