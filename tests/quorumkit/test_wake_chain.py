@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
-from threading import Event
+from concurrent.futures import ThreadPoolExecutor, as_completed
 
 import pytest
 from outcome import Value
@@ -44,10 +43,9 @@ def test_a_relay_ends_when_threads_do_not_call_again(calls):
 def test_a_relay_ends_with_its_portal(monkeypatch):
     """Its timer is cancelled then."""
     monkeypatch.setattr(wake_chain, "RELAY_SECONDS", 3600)
-    first = Event()
     with ThreadPoolExecutor(THREADS) as pool:
         with open_portal() as portal:
             call = batched(portal)
-            results = pool.map(lambda _: (call(), first.set()), range(THREADS), timeout=60)
-            assert first.wait(60)
-        assert list(results) == [(1, None)] * THREADS
+            futures = [pool.submit(call) for _ in range(THREADS)]
+            assert next(as_completed(futures, 60))
+        assert [future.result(60) for future in futures] == [1] * THREADS
