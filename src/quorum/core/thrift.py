@@ -48,11 +48,14 @@ def serve_all(state: State) -> None:
 
 
 def _not_needed(state: State) -> tuple[NodeId, ...]:
-    """Return all followers but the most advanced ones that form a majority with the leader."""
+    """Return all followers but the most advanced ones that form a majority with the leader.
+
+    A follower that is catching up is not deferred: it would receive only one window per batch.
+    """
     members, peers = state.log.members, state.peers
     if members.joint or state.id not in members.voters:
         return ()
     voters = [name for name, peer in peers.items() if peer.counts and name in members.voters]
     voters.sort(key=lambda name: (peers[name].match, peers[name].acked), reverse=True)
     needed = voters[: len(members.voters) // 2]
-    return tuple(name for name in peers if name not in needed)
+    return tuple(name for name in peers if name not in needed and peers[name].next > state.commit)

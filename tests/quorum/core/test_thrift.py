@@ -9,6 +9,7 @@ from quorum.config import Config
 from quorum.core.effects import Answer
 from quorum.core.events import ReadRequested
 from quorum.core.thrift import DELAYS_MAX
+from quorum.testing.simulation import run
 
 CONFIG = Config(thrifty_after=3, forward=True)
 
@@ -106,6 +107,11 @@ def test_a_follower_with_callers_is_not_deferred(make_group, reads):
 
     assert len(group.applied[deferred]) == 6
     assert write(group) == {"b", "c"}
+
+
+def test_a_follower_that_is_catching_up_is_not_deferred():
+    """With this seed's window of one entry, three followers received one entry per heartbeat."""
+    assert run(3100266).violations == []
 
 
 def test_a_deferred_follower_needs_no_snapshot(make_group):
