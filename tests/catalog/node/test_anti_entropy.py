@@ -551,9 +551,9 @@ async def test_registrations_in_an_outage_fail_together(autojump_clock):
 
     async def register(name):
         with pytest.raises(NoLeader, match=r"^down; the agent keeps the change[^;]*$"):
-            await anti_entropy.register(Register(Service(name)))
+            await agent.register(Register(Service(name)))
 
-    anti_entropy = AntiEntropy(NODE, ask, interval=60.0, random=Random(1))
+    agent = AntiEntropy(NODE, ask, interval=60.0, random=Random(1))
     async with trio.open_nursery() as nursery:
         for number in range(50):
             nursery.start_soon(register, f"web-{number}")
