@@ -142,6 +142,8 @@ class World:
             answer = await self.http.request(method, path, content=content, headers=headers)
             in_part = answer.status_code == 409 and "Permission denied" in answer.text
             return answer.status_code == 403 or in_part, answer.text
+        if isinstance(case, r.FollowMany):  # a server refuses the same poll twice
+            case = evolve(case, id=uuid4().hex)
         try:
             found = await self.port.ask(evolve(case, acl_token=secret))
         except (CatalogError, ValueError) as error:
