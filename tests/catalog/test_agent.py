@@ -64,6 +64,8 @@ async def test_a_service_that_stays_critical_is_removed():
     check = TtlCheck(0.1, deregister_critical_after=0.2)
     async with open_catalog(DEV) as agent, agent.subscribe("web") as web:
         await anext(web)
+        # The first write waits for the election. With the check, it could expire before that.
+        await agent.register(Service("web"))
         await agent.register(Service("web", checks=[check]))
         with trio.fail_after(20):
             async for news in web:
