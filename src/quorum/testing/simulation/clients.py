@@ -31,7 +31,7 @@ from quorum.testing.simulation.machines import Workload
 
 
 class Outcome(Enum):
-    """How a call ended."""
+    """The outcome of a call, as its client sees it."""
 
     OPEN = "open"
     OK = "ok"
