@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from functools import partial
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
@@ -32,6 +33,7 @@ from quorumkit.bridge.from_threads import (
     opener,
     within,
 )
+from quorumkit.bridge.portal import Reply
 
 __all__ = [
     "Client",
@@ -51,6 +53,10 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 
+def _submit(server: quorum.Server, command: bytes, reply: Reply[Any]) -> None:
+    server.submit(command).then(reply)
+
+
 class _Closable:
     callers: ThreadCallers
 
@@ -64,8 +70,7 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
 
     def propose(self, command: bytes) -> Any:
         """See `quorum.Server.propose`."""
-        start = self.inner.submit
-        return succeeded(self.callers.wait(lambda reply: start(command).then(reply)))
+        return succeeded(self.callers.wait(partial(_submit, self.inner, command)))
 
     def look(self, function: Callable[[], T]) -> T:
         """Call a function in the trio thread, between two commands, and return its result.

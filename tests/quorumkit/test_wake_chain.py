@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import suppress
+from queue import SimpleQueue
 
 import pytest
+import trio
 from outcome import Value
 
 from quorumkit.bridge import wake_chain
+from quorumkit.bridge.callers import immediate
 from quorumkit.bridge.from_threads import ThreadCallers, fail_after
 from quorumkit.bridge.portal import open_portal
 
@@ -49,3 +53,51 @@ def test_a_relay_ends_with_its_portal(monkeypatch):
             futures = [pool.submit(call) for _ in range(THREADS)]
             assert next(as_completed(futures, 60))
         assert [future.result(60) for future in futures] == [1] * THREADS
+
+
+async def slow_answer():
+    await trio.sleep(0.05)
+    return "own"
+
+
+def test_each_call_gets_its_own_result_although_sleepers_are_reused():
+    """Sleepers pass between threads, and every fifth call gives up at once."""
+
+    def call(number):
+        if number % 5 == 0:
+            with suppress(TimeoutError), fail_after(0):
+                callers.wait(immediate(lambda: "late"))
+        with fail_after(90):
+            return callers.wait(immediate(lambda: number))
+
+    with ThreadPoolExecutor(2 * THREADS) as pool, open_portal() as portal:
+        callers = ThreadCallers(portal, RuntimeError)
+        assert list(pool.map(call, range(3000))) == list(range(3000))
+
+
+def test_a_late_wakeup_does_not_end_the_next_call(monkeypatch):
+    """A thread can time out with its result, before the chain reaches it."""
+    not_woken = SimpleQueue()
+
+    def deliver_without_waking(_chain, results):
+        for sleeper, result in results:
+            sleeper.result = result
+            not_woken.put(sleeper)
+
+    with open_portal() as portal, fail_after(90):
+        callers = ThreadCallers(portal, RuntimeError)
+        with monkeypatch.context() as patch:
+            patch.setattr(wake_chain.WakeChain, "deliver", deliver_without_waking)
+            with suppress(TimeoutError), fail_after(0.1):
+                callers.wait(immediate(lambda: "earlier"))
+            not_woken.get(timeout=60).asleep.release()
+        assert callers.run(slow_answer) == "own"
+
+
+def test_a_call_that_times_out_does_not_return_an_earlier_result():
+    """It uses the sleeper of the call before it."""
+    with open_portal() as portal:
+        callers = ThreadCallers(portal, RuntimeError)
+        assert callers.wait(immediate(lambda: "earlier")) == "earlier"
+        with pytest.raises(TimeoutError), fail_after(0):
+            callers.wait(lambda _reply: None)

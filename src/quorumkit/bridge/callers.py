@@ -56,9 +56,9 @@ class Callers(ABC, Generic[W]):
     def _deliver(self) -> None:
         """Hand the results over; called in the trio thread."""
 
-    def _post(self, start: Start[Any], waiting: W) -> None:
+    def _post(self, start: Start[T], reply: Reply[T]) -> None:
         try:
-            self.portal.post(start, partial(self._reply, waiting))
+            self.portal.post(start, reply)
         except Ended as error:
             raise self._make_error(error) from None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -51,7 +51,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
     def _start(self, start: Start[T]) -> asyncio.Future[Maybe[T]]:
         result: asyncio.Future[Maybe[T]] = self._loop.create_future()
-        self._post(start, result)
+        self._post(start, partial(self._reply, result))
         self.portal.flush()
         return result
 

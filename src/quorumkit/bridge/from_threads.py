@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -30,6 +31,9 @@ F = TypeVar("F")
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
+
+SPARE_SLEEPERS_MAX = 1024
+"""Sleepers that are kept for later calls. New ones would keep the garbage collector busy."""
 
 _deadline: ContextVar[float] = ContextVar("deadline", default=inf)
 
@@ -68,6 +72,7 @@ class ThreadCallers(Callers[Sleeper]):
     ) -> None:
         super().__init__(portal, make_error, managers)
         self._chain = WakeChain(portal)
+        self._spare: deque[Sleeper] = deque(maxlen=SPARE_SLEEPERS_MAX)
 
     def wait(
         self, start: Start[T], scope: trio.CancelScope | None = None, *, writes: bool = True
@@ -75,15 +80,19 @@ class ThreadCallers(Callers[Sleeper]):
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
         if get_ident() == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
-        sleeper, deadline = Sleeper(), _deadline.get()
+        try:
+            sleeper = self._spare.pop()
+        except IndexError:
+            sleeper = Sleeper(self._reply)
+        deadline = _deadline.get()
         result: Maybe[T] | None = None
         try:
-            self._post(start, sleeper)
+            self._post(start, sleeper.reply)
             self._chain.before_sleep()
             if deadline == inf:
-                sleeper.asleep.acquire()
+                was_woken = sleeper.asleep.acquire()
             else:
-                sleeper.asleep.acquire(timeout=max(0.0, deadline - monotonic()))
+                was_woken = sleeper.asleep.acquire(timeout=max(0.0, deadline - monotonic()))
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
             self._chain.after_sleep(sleeper)
@@ -92,6 +101,9 @@ class ThreadCallers(Callers[Sleeper]):
         if result is None:
             fate = "it may have happened, or may yet" if writes else "nothing was changed"
             raise TimeoutError(f"there was no answer in time; {fate}")
+        if was_woken:  # otherwise the chain still holds it, and will release its lock
+            sleeper.result, sleeper.is_awake = None, False
+            self._spare.append(sleeper)
         return self._unwrap(result)
 
     def run(self, function: Callable[[], Awaitable[T]], *, writes: bool = True) -> T:

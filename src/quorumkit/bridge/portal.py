@@ -25,7 +25,7 @@ T = TypeVar("T")
 Reply: TypeAlias = Callable[[Maybe[T]], None]
 """Takes the result or the error of a call, in the trio thread."""
 Start: TypeAlias = Callable[[Reply[T]], object]
-"""Starts a call in the trio thread without waiting. It raises, or calls the reply later."""
+"""Starts a call in the trio thread without waiting. It raises, or calls the reply exactly once."""
 
 EXIT_SECONDS: Final = 10.0
 """The time that an exiting interpreter waits for context managers that are still open."""

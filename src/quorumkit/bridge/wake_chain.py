@@ -11,14 +11,15 @@ threads do not call again in time, a timer ends the relay, and further attempts 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from threading import Lock
 from typing import Any
 
 import trio
 from outcome import Maybe
 
-from quorumkit.bridge.portal import Portal
+from quorumkit.bridge.portal import Portal, Reply
 
 RELAY_THREADS_MIN = 32
 """The smallest batch for which a relay is worth its timer."""
@@ -31,11 +32,12 @@ SKIPPED_BATCHES_MAX = 4096
 
 
 class Sleeper:
-    """A thread that waits for a result."""
+    """A thread that waits for a result. Once it has been woken, it can serve another call."""
 
-    __slots__ = ("asleep", "is_awake", "result")
+    __slots__ = ("asleep", "is_awake", "reply", "result")
 
-    def __init__(self) -> None:
+    def __init__(self, on_result: Callable[[Sleeper, Maybe[Any]], None]) -> None:
+        self.reply: Reply[Any] = partial(on_result, self)
         self.result: Maybe[Any] | None = None
         self.is_awake = False
         self.asleep = Lock()
