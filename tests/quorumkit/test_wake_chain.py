@@ -15,7 +15,7 @@ from quorumkit.bridge.callers import immediate
 from quorumkit.bridge.from_threads import ThreadCallers, fail_after
 from quorumkit.bridge.portal import open_portal
 
-THREADS = wake_chain.RELAY_THREADS_MIN
+THREADS = 32
 
 
 def batched(portal):
@@ -36,17 +36,16 @@ def batched(portal):
 
 
 @pytest.mark.parametrize("calls", [1, 20])
-def test_a_relay_ends_when_threads_do_not_call_again(calls):
-    """No thread continues the relay after its last call."""
+def test_the_chain_reaches_every_thread(calls):
+    """It does not depend on further calls of the threads."""
     with ThreadPoolExecutor(THREADS) as pool, open_portal() as portal:
         call = batched(portal)
         sums = pool.map(lambda _: sum(call() for _ in range(calls)), range(THREADS), timeout=60)
         assert list(sums) == [calls] * THREADS
 
 
-def test_a_relay_ends_with_its_portal(monkeypatch):
-    """Its timer is cancelled then."""
-    monkeypatch.setattr(wake_chain, "RELAY_SECONDS", 3600)
+def test_the_chain_continues_after_its_portal_has_ended():
+    """The portal ends as soon as the first thread has its result."""
     with ThreadPoolExecutor(THREADS) as pool:
         with open_portal() as portal:
             call = batched(portal)
