@@ -114,6 +114,42 @@ class Waiter:
             self._early = result
 
 
+class SharedWaiter:
+    """The result that several tasks wait for. A task costs less here than a `Waiter` of its own."""
+
+    __slots__ = ("_early", "_tasks", "callers")
+
+    def __init__(self) -> None:
+        self.callers = 1
+        """The number of requests that share it, including cancelled ones."""
+        self._tasks: list[trio.lowlevel.Task] = []
+        self._early: Any = None
+        """The outcome, for a lone caller whose request ended before it began to wait."""
+
+    def wait(self) -> Awaitable[Any]:
+        """Sleep until `settle` or `fail`; return or raise what they were given."""
+        if self._early is not None:
+            return _after_checkpoint(self._early)
+        task = current_task()
+        task.custom_sleep_data = self
+        self._tasks.append(task)
+        return suspend()
+
+    def settle(self, result: object) -> None:
+        """Give this result to all callers."""
+        self._early = shared = _Result(result)
+        for task in self._tasks:
+            if task.custom_sleep_data is self:  # else it was cancelled
+                reschedule(task, shared)
+
+    def fail(self, error: MakeError) -> None:
+        """Give this error to all callers."""
+        self._early = outcome.Error(error())
+        for task in self._tasks:
+            if task.custom_sleep_data is self:
+                reschedule(task, outcome.Error(error()))
+
+
 async def _after_checkpoint(result: outcome.Maybe[Any]) -> Any:
     await trio.lowlevel.checkpoint()
     return result.unwrap()

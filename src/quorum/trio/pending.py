@@ -12,12 +12,13 @@ A proposal goes through three stages:
 A server that lost its leader may never see an entry that decides. Its callers then wait for
 `DOUBT_TIMEOUTS` election timeouts at most.
 
-A caller costs one `Waiter` and one wake-up; all callers of a batch are woken in one loop.
+A proposal has its own `Waiter`, and readers share one. All callers of a batch are woken in a loop.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, NoReturn
@@ -40,6 +41,7 @@ from quorum.net.wire import COMMANDS_MAX
 from quorum.trio.futures import (
     Group,
     MakeError,
+    SharedWaiter,
     Waiter,
     interrupted,
     overdue,
@@ -64,7 +66,9 @@ class Pending:
         self._waiting = 0
         self._waiting_max = config.pending_max
         self._gathered: list[Group] = []
-        self._readers: dict[tuple[bool, float], Group] = {}
+        self._new_reads: dict[tuple[bool, float], SharedWaiter] = {}
+        """Reads that the core has not seen yet. Only these may be joined by further callers."""
+        self._reads: dict[Tag, SharedWaiter] = {}
         self._events: list[Event] = []
         self._asked: dict[Tag, Group] = {}
         self._admitted: list[Group] = []
@@ -114,18 +118,19 @@ class Pending:
         self.on_request()
         return waiter
 
-    def read(self, *, lease: bool = False, max_age: float = 0.0) -> Waiter:
+    def read(self, *, lease: bool = False, max_age: float = 0.0) -> SharedWaiter:
         """Request a read barrier. Equal requests of one turn share one round (thesis 6.4)."""
         if self._waiting >= self._waiting_max:
             self._reject()
         self._waiting += 1
-        waiter = Waiter()
-        group = self._readers.get((lease, max_age))
-        if group is None:
-            self._readers[lease, max_age] = Group([waiter])
+        waiter = self._new_reads.get((lease, max_age))
+        if waiter is None:
+            tag = next(self._tags)
+            waiter = self._new_reads[lease, max_age] = self._reads[tag] = SharedWaiter()
+            self._events.append(ReadRequested(tag, lease, max_age))
             self.on_request()
         else:
-            group.waiters.append(waiter)
+            waiter.callers += 1
         return waiter
 
     def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> Waiter:
@@ -162,9 +167,7 @@ class Pending:
         for group in self._gathered:
             events.append(Proposed(self._ask(group), tuple(group.commands)))
         self._gathered.clear()
-        for (lease, max_age), group in self._readers.items():
-            events.append(ReadRequested(self._ask(group), lease, max_age))
-        self._readers.clear()
+        self._new_reads.clear()
         if events:
             self._lone_batches = self._lone_batches + 1 if self._waiting == 1 else 0
         return events
@@ -180,6 +183,9 @@ class Pending:
 
     def answer(self, tag: Tag, index: Index) -> None:
         """Let the callers of a request continue."""
+        if tag in self._reads:
+            self._take_read(tag).settle(index)
+            return
         group = self._take(tag)
         self._waiting -= len(group.waiters)
         group.settle(index)
@@ -187,7 +193,11 @@ class Pending:
     def refuse(self, refusal: Refuse) -> None:
         """Fail the callers of a refused request."""
         silent = () if refusal.leader else self.silent_voters()
-        self._fail(self._take(refusal.tag), lambda: refused(refusal, silent))
+        error = partial(refused, refusal, silent)
+        if refusal.tag in self._reads:
+            self._take_read(refusal.tag).fail(error)
+        else:
+            self._fail(self._take(refusal.tag), error)
 
     # Results from the log.
 
@@ -254,11 +264,13 @@ class Pending:
             self._fail(group, interrupted)
         for group in self._asked.values():  # commands may have been forwarded to the leader
             self._fail(group, interrupted if group.commands else error)
-        for group in (*self._gathered, *self._readers.values()):
+        for group in self._gathered:
             self._fail(group, error)
+        for tag in list(self._reads):
+            self._take_read(tag).fail(error)
         self._admitted.clear()
         self._gathered.clear()
-        self._readers.clear()
+        self._new_reads.clear()
         self._asked.clear()
         self._events.clear()
         self.deadline = inf
@@ -313,6 +325,11 @@ class Pending:
     def _take(self, tag: Tag) -> Group:
         """Remove and return a group; an empty one if `close` has settled it already."""
         return self._asked.pop(tag, None) or Group()
+
+    def _take_read(self, tag: Tag) -> SharedWaiter:
+        waiter = self._reads.pop(tag)
+        self._waiting -= waiter.callers
+        return waiter
 
     def _decide(self, group: Group, run: Entries, results: Sequence[Any]) -> None:
         """Settle the part of this group that the run decides, from `group.first` on."""

@@ -66,7 +66,7 @@ def test_requests_between_two_steps_form_one_event(pending):
     pending.propose_many([b"c", b"d"])
     pending.read()
     pending.read()
-    assert [Proposed(1, (b"a", b"b", b"c", b"d")), ReadRequested(2)] == pending.gather()
+    assert [ReadRequested(1), Proposed(2, (b"a", b"b", b"c", b"d"))] == pending.gather()
     assert [] == pending.gather()
     assert 5 == len(pending)
 
@@ -356,3 +356,38 @@ def expected_outcomes(calls, overruled_after):
             expected.append(Indeterminate if results else Superseded)
         first = stop
     return expected
+
+
+async def test_a_late_reader_does_not_join_a_round_that_has_begun(pending, settle):
+    """That round proves nothing about the time of its request."""
+    early = await settle(pending.read())
+    tag = gather_one(pending).tag
+    late = await settle(pending.read())
+    pending.answer(tag, 7)
+    await wait_all_tasks_blocked()
+    assert (early, late, len(pending)) == ([7], [], 1)
+
+
+async def test_a_cancelled_reader_may_join_the_same_round_again(pending, settle, nursery):
+    """It is woken once, and the other readers are not disturbed."""
+
+    async def answer():
+        pending.answer(gather_one(pending).tag, 7)
+
+    other = await settle(pending.read())
+    with trio.move_on_after(0):
+        await pending.read().wait()
+    nursery.start_soon(answer)
+    assert await pending.read().wait() == 7
+    await wait_all_tasks_blocked()
+    assert (other, len(pending)) == ([7], 0)
+
+
+async def test_each_reader_gets_an_error_of_its_own(pending, settle):
+    """A shared one would collect the tracebacks of all."""
+    first, second = await settle(pending.read()), await settle(pending.read())
+    pending.close(stopped)
+    await wait_all_tasks_blocked()
+    assert type(first[0]) is type(second[0]) is Stopped
+    assert first[0] is not second[0]
+    assert len(pending) == 0
