@@ -5,8 +5,8 @@ yields, go into the same batch. The queue needs no limit of its own, because eac
 chunk per turn of trio's scheduler, and the loop takes one batch per turn.
 
 A cancel scope for each wait would be a sixth of the cost of a single proposal. Instead one task
-waits for the deadline. A postponed deadline does not move its timer, which fires early and is set
-again.
+waits for the deadline. A postponed deadline moves its timer only when that more than doubles the
+time that is left. So the timer of a busy server is rarely moved, and rarely fires early.
 """
 
 from __future__ import annotations
@@ -30,6 +30,8 @@ class Inbox:
         self._taker: trio.lowlevel.Task | None = None
         self._deadline = inf
         self._alarm = trio.CancelScope()
+        self._armed = inf
+        """The deadline of `_alarm`. It is never later than `_deadline`."""
 
     def put(self, event: Event) -> None:
         """Add an event and wake the loop."""
@@ -59,16 +61,17 @@ class Inbox:
             self._taker = trio.lowlevel.current_task()
             await trio.lowlevel.wait_task_rescheduled(self._abort)
 
-    def set_alarm(self, deadline: float) -> None:
+    def set_alarm(self, deadline: float, now: float) -> None:
         """Replace the time, on trio's clock, at which `run` wakes the loop."""
-        if deadline < self._deadline and deadline < self._alarm.deadline:
-            self._alarm.deadline = deadline
         self._deadline = deadline
+        if deadline < self._armed or self._armed - now < deadline - self._armed:
+            self._alarm.deadline = self._armed = deadline
 
     async def run(self) -> None:
         """Wake the loop at its deadlines, until cancelled."""
         while True:
-            with trio.CancelScope(deadline=self._deadline) as self._alarm:
+            self._armed = self._deadline
+            with trio.CancelScope(deadline=self._armed) as self._alarm:
                 await trio.sleep_forever()
             if self._deadline <= trio.current_time():
                 self._deadline = inf

@@ -184,15 +184,15 @@ class Loop:
         self.lease_reads.reset()
         orders: list[Order] = []
         while True:
-            effects = self.core.step(events, now=self._now())
+            now = self._now()
+            effects = self.core.step(events, now=now)
             self.counters.steps += 1
             events = self._perform(effects, orders) if effects else ()
             if orders and not events:  # last, so that no reply waits for the state machine
                 events, orders = self._run_machine(orders), []
             if not events:
                 break
-        core, pending = self.core.deadline, self.pending.deadline
-        self.inbox.set_alarm(min(pending, core))
+        self.inbox.set_alarm(min(self.core.deadline, self.pending.deadline), now)
         self._idle = True
 
     def _perform(self, effects: Sequence[Effect], orders: list[Order]) -> Sequence[Event]:

@@ -36,7 +36,7 @@ async def test_waiting_ends_with_the_deadline(autojump_clock, nursery):
     nursery.start_soon(inbox.run)
     begun = trio.current_time()
     for deadline, expected in [(3, 3), (10, 10), (11, 11), (5, 11)]:
-        inbox.set_alarm(begun + deadline)
+        inbox.set_alarm(begun + deadline, trio.current_time())
         await inbox.wait()
         assert expected == trio.current_time() - begun
         assert [] == inbox.take()
@@ -47,14 +47,14 @@ async def test_the_latest_deadline_counts(autojump_clock, nursery):
     inbox = Inbox()
     nursery.start_soon(inbox.run)
     begun = trio.current_time()
-    for old, new in [(100, 2), (3, 50)]:
-        inbox.set_alarm(begun + old)
+    for old, new in [(100, 2), (3, 50), (60, 61)]:
+        inbox.set_alarm(begun + old, trio.current_time())
         nursery.start_soon(inbox.wait)
         await wait_all_tasks_blocked()
         inbox.put(Applied(1))
         await wait_all_tasks_blocked()
         inbox.take()
-        inbox.set_alarm(begun + new)
+        inbox.set_alarm(begun + new, trio.current_time())
         await inbox.wait()
         assert new == trio.current_time() - begun
         inbox.take()
