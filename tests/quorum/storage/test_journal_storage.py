@@ -359,7 +359,8 @@ def stallable() -> tuple[FaultyDisk, threading.Event]:
     works.set()
 
     def before(_name: str, _number: int) -> None:
-        works.wait(20)
+        if not works.wait(10):
+            works.set()  # the test has failed: let it end
 
     return FaultyDisk(before), works
 
