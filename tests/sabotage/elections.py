@@ -119,7 +119,7 @@ def said_too_early(patch):
     patch.setattr(Raft, "_post", sabotaged)
 
 
-@broken(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}))
+@broken(Seeds(ELECTED, {"faults": evolve(CRASHES, duplicate=0.5), "nodes": 5}, first=3))
 def votes_counted_by_number(patch):
     """A server counts votes, not voters, so that a repeated answer counts twice."""
     handle, number = election.on_vote_reply, count()
@@ -171,7 +171,7 @@ def log_not_compared(patch):
     patch.setattr(election, "on_request_vote", sabotaged)
 
 
-@broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}))
+@broken(Seeds(ELECTED, {"faults": CRASHES, "config": PLAIN, "steps": 1000}, first=39))
 def length_only(patch):
     """A server compares logs by length, not by the term of the last entry first."""
     handle = election.on_request_vote
@@ -202,7 +202,7 @@ def minority_elects(patch):
     )
 
 
-@broken(Seeds(ELECTED, {"faults": CHANGES}, first=51))
+@broken(Seeds(ELECTED, {"faults": CHANGES}, first=57))
 def learners_elect(patch):
     """A server asks learners for their votes, and counts them."""
     won = majority.won

@@ -79,7 +79,7 @@ def changes_overlap(patch):
     patch.setattr(membership, "on_members_proposed", sabotaged)
 
 
-@broken(Seeds("Configuration", {"faults": CHANGES}, first=55))
+@broken(Seeds("Configuration", {"faults": CHANGES}, first=78))
 def configuration_kept(patch):
     """The server keeps using a configuration whose entry was truncated."""
     truncate = Log.truncate

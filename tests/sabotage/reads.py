@@ -8,7 +8,8 @@ from quorum.core import election, forwarding, lease, membership, reads, thrift
 from quorum.core.majority import reached
 from quorum.core.raft import Raft
 from quorum.core.state import State
-from quorum.trio.futures import Waiter
+from quorum.trio.futures import SharedWaiter, Waiter
+from quorum.trio.pending import Pending
 from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
 from tests.sabotage.rows import Named, Orders, Seeds, broken
 
@@ -27,27 +28,27 @@ def read_unconfirmed(patch):
 @broken(Seeds(STALE, {"faults": DRIFTING, "config": PLAIN, "steps": 800}, first=10))
 def read_by_earlier_round(patch):
     """A reply to a round from before the read confirms it."""
-    begin = reads._begin
+    begin = reads.begin
 
     def sabotaged(state, asker):
         begin(state, asker)
         if state.reads:
             state.reads[-1].round = 1
 
-    patch.setattr(reads, "_begin", sabotaged)
+    patch.setattr(reads, "begin", sabotaged)
 
 
-@broken(Seeds(STALE), Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}))
+@broken(Seeds(STALE, first=49), Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}))
 def read_before_first_commit(patch):
     """A new leader answers reads by a commit index that may be out of date."""
-    begin = reads._begin
+    begin = reads.begin
 
     def sabotaged(state, asker):
         start, state.term_start = state.term_start, 0
         begin(state, asker)
         state.term_start = start
 
-    patch.setattr(reads, "_begin", sabotaged)
+    patch.setattr(reads, "begin", sabotaged)
 
 
 @broken(Seeds(STALE))
@@ -109,7 +110,7 @@ def age_counts_from_the_answer(patch):
     patch.setattr(reads, "on_read_index_reply", sabotaged)
 
 
-@broken(Seeds(STALE, LEASED, first=140))
+@broken(Seeds(STALE, LEASED, first=236))
 def lease_for_ever(patch):
     """A server trusts its lease for as long as it believes that it leads."""
     patch.setattr(reads, "holds_lease", lambda state: state.commit >= state.term_start)
@@ -165,7 +166,7 @@ def restarted_voter_forgets_the_lease(patch):
             "config": evolve(LEASES, lease_drift=0.0),
             "faults": DRIFTING,
         },
-        first=50,
+        first=99,
     )
 )
 def clocks_beyond_the_bound(_patch):
@@ -267,4 +268,23 @@ def deferred_for_ever(patch):
 )
 def early_result_lost(patch):
     """A result that comes before its caller waits is dropped."""
-    patch.setattr(Waiter, "_early", property(lambda _: None, lambda *_: None))
+    for kind in (Waiter, SharedWaiter):
+        patch.setattr(kind, "_early", property(lambda _: None, lambda *_: None))
+
+
+@broken(
+    Named(
+        "tests/quorum/trio/test_pending.py::test_a_late_reader_does_not_join_a_round_that_has_begun"
+    )
+)
+def reader_joins_a_running_round(patch):
+    """A reader shares a round that began before its request."""
+    gather = Pending.gather
+
+    def sabotaged(pending):
+        waiters = dict(pending._new_reads)
+        events = gather(pending)
+        pending._new_reads.update(waiters)
+        return events
+
+    patch.setattr(Pending, "gather", sabotaged)

@@ -273,7 +273,13 @@ def forwarded_twice(patch):
     patch.setattr(forwarding, "on_forward", sabotaged)
 
 
-@broken(Seeds("Log Matching|No exception|Persistence|Acknowledgement|Leader", {"faults": CRASHES}))
+@broken(
+    Seeds(
+        "Log Matching|No exception|Persistence|Acknowledgement|Leader",
+        {"faults": CRASHES},
+        first=106,
+    )
+)
 def old_tail_kept_on_disk(patch):
     """Overwrites entries on disk without cutting off what came behind the ones replaced."""
 

@@ -26,7 +26,7 @@ def repetition_applied(patch):
     patch.setattr(Sessions, "_command", sabotaged)
 
 
-@broken(Seeds(REPEATED, {"faults": CRASHES, "steps": 800}))
+@broken(Seeds(REPEATED, {"faults": CRASHES, "steps": 800}, first=15))
 def results_left_out_of_snapshots(patch):
     """A server takes snapshots without what it remembers of its clients' commands."""
     pack = session_image.pack

@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.sabotage import (
     access,
     batteries,
+    confirmation,
     elections,
     membership,
     operation,
@@ -20,6 +21,7 @@ CHAPTERS = (
     replication,
     membership,
     reads,
+    confirmation,
     sessions,
     storage,
     operation,

@@ -37,6 +37,9 @@ PACKED_ENTRIES_MIN = 16
 MEMBERS_BYTES_MAX = 1 << 16
 """The size limit of a configuration, enough for hundreds of servers with their addresses."""
 
+VERSION_MAX = (1 << 32) - 1
+"""The highest version of a machine."""
+
 _HEADER = struct.Struct("<QIII")
 _MARK = struct.Struct("<QQQQI")
 MARK_BYTES_MAX = MEMBERS_BYTES_MAX + _MARK.size
@@ -178,3 +181,11 @@ def _expand(data: bytes | memoryview, offset: int, runs: int, count: int) -> tup
     if runs == 1:
         return (flat[0],) * count
     return tuple(chain.from_iterable(map(repeat, flat[::2], lengths)))
+
+
+def read_version(payload: bytes) -> int:
+    """Parse the payload of a `Kind.VERSION` entry; raise ValueError if it is invalid."""
+    version = int(payload) if payload.isdigit() and len(payload) <= 10 else 0
+    if not 1 <= version <= VERSION_MAX or payload != b"%d" % version:
+        raise ValueError(f"{payload[:20]!r} is not the version of a machine")
+    return version

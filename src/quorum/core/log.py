@@ -17,7 +17,8 @@ from itertools import pairwise
 
 from attrs import define, field
 
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term, read_version
+from quorum.core.codec import read_version
+from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term
 from quorum.core.payloads import JoinedPayloads
 
 

@@ -127,18 +127,6 @@ class Entries:
         )
 
 
-VERSION_MAX = (1 << 32) - 1
-"""The highest version of a machine."""
-
-
-def read_version(payload: bytes) -> int:
-    """Parse the payload of a `Kind.VERSION` entry; raise ValueError if it is invalid."""
-    version = int(payload) if payload.isdigit() and len(payload) <= 10 else 0
-    if not 1 <= version <= VERSION_MAX or payload != b"%d" % version:
-        raise ValueError(f"{payload[:20]!r} is not the version of a machine")
-    return version
-
-
 def check_name(name: object) -> None:
     """Raise ValueError unless this can be the name of a server."""
     if not (isinstance(name, str) and name.strip() and name.isprintable()):
@@ -356,6 +344,24 @@ class AppendReply:
     """Until then, by the leader's clock, the follower votes for no other server."""
 
 
+@final
+@value
+class ConfirmLeader:
+    """The leader asks whether its term is still the newest (see `quorum.core.confirmation`)."""
+
+    term: Term
+    round: int
+
+
+@final
+@value
+class ConfirmReply:
+    """The follower was in the leader's term when it received this round."""
+
+    term: Term
+    round: int
+
+
 @frozen
 class InstallSnapshot:
     """Announces a snapshot from the leader (§7). The driver transfers the data.
@@ -422,6 +428,8 @@ class ForwardReply:
 Message: TypeAlias = (
     AppendEntries
     | AppendReply
+    | ConfirmLeader
+    | ConfirmReply
     | RequestVote
     | VoteReply
     | InstallSnapshot

@@ -5,7 +5,8 @@
 
 A step first handles all events, then checks the timers, and then emits one round of messages and
 one disk write for the whole batch. So a server that was paused processes the messages that it
-missed before it acts on a timeout.
+missed before it acts on a timeout. A step that only confirms leadership for a read has no timers,
+entries or writes to handle; see `confirmation`.
 
 Reading order, with the paper: `state` (Figure 2's box), `roles`, `election` (§5.2, §5.4.1),
 `replication` (§5.3, §5.4.2), `log`, `membership` (§6), `snapshots` (§7), `reads` (thesis 6.4);
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, assert_never
 
 from quorum.config import Config
 from quorum.core import (
+    confirmation,
     election,
     forwarding,
     identity,
@@ -31,6 +33,7 @@ from quorum.core import (
     transfer,
     versions,
 )
+from quorum.core.codec import read_version
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum.core.events import (
@@ -56,6 +59,8 @@ from quorum.core.log import Log
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Forward,
     ForwardReply,
     Identity,
@@ -68,10 +73,10 @@ from quorum.core.messages import (
     ReadIndex,
     ReadIndexReply,
     RequestVote,
+    ServerId,
     Term,
     TimeoutNow,
     VoteReply,
-    read_version,
 )
 from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received
@@ -136,10 +141,15 @@ class Raft:
         state = self._state
         if now > state.now:
             state.now = now
-        for event in events:
-            self._handle(event)
-        self._check_timers()
-        self._act()
+        match events:
+            case [event] if state.now < self.deadline and confirmation.try_short_step(state, event):
+                if state.mail:
+                    self._post()
+            case _:
+                for event in events:
+                    self._handle(event)
+                self._check_timers()
+                self._act()
         effects, state.out = state.out, []
         return effects
 
@@ -228,16 +238,20 @@ class Raft:
         elif type(message) is AppendReply:
             replication.on_append_reply(state, sender, message, server_id)
         elif type(message) is not AppendEntries:
-            self._receive_rare(sender, message)
+            self._receive_rare(sender, message, server_id)
         elif identity.is_same_bootstrap(state, origin):
             replication.on_append_entries(state, sender, message)
         else:
             replication.on_other_bootstrap(state, sender, message)
 
-    def _receive_rare(self, sender: NodeId, message: Message) -> None:
+    def _receive_rare(self, sender: NodeId, message: Message, server_id: ServerId) -> None:
         state = self._state
         assert not isinstance(message, (RequestVote, VoteReply, AppendEntries, AppendReply))
         match message:
+            case ConfirmLeader():
+                confirmation.on_confirm_leader(state, sender, message)
+            case ConfirmReply():
+                confirmation.on_confirm_reply(state, sender, message, server_id)
             case InstallSnapshot():
                 snapshots.on_install_snapshot(state, sender, message)
             case ReadIndex():
@@ -292,7 +306,7 @@ class Raft:
         """Reject a request of an older term: "reply false if term < currentTerm"."""
         state = self._state
         match message:
-            case AppendEntries() | InstallSnapshot():
+            case AppendEntries() | InstallSnapshot() | ConfirmLeader():
                 # No round: the sender may have restarted, and use the same number in this term.
                 state.send(sender, state.reply(0, None))
             case ReadIndex():

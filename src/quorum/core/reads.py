@@ -5,7 +5,7 @@
 2. It notes its commit index as the read's index.
 3. It makes sure that it still leads: a round of messages *after* the read came, answered by a
    majority. Rounds are numbered, and an answer to an earlier round proves nothing. All reads of one
-   step share a round.
+   step share a round, of AppendEntries or of the cheaper messages in `confirmation`.
 4. Once the machine has applied up to the read's index, the read may look at it.
 
 A follower asks the leader for steps 1 to 3 and does step 4 itself.
@@ -38,7 +38,7 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
             state.waiting_reads.append((state.commit, (event.tag,)))
             answer(state)
         else:
-            _begin(state, event.tag)
+            begin(state, event.tag)
     else:
         _ask(state, state.leader, event.tag)
 
@@ -52,8 +52,8 @@ def leased_index(state: State) -> tuple[Index, float]:
     return state.commit, lease_end(state) if is_ready else float("-inf")
 
 
-def _begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
-    """Do steps 1 and 2 on the leader. Step 3 begins at the end of `Raft.step`."""
+def begin(state: State, asker: Tag | tuple[NodeId, int]) -> None:
+    """Do steps 1 and 2 on the leader. The next round does step 3."""
     if state.commit < state.term_start:
         state.early_reads.append(asker)
         return
@@ -88,7 +88,7 @@ def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
     """Handle a follower's request for a read index."""
     if state.is_leader:
         thrift.serve_all(state)
-        _begin(state, (sender, message.context))
+        begin(state, (sender, message.context))
     else:
         state.send(sender, ReadIndexReply(state.term, message.context, None))
 
@@ -112,7 +112,7 @@ def start_early_reads(state: State) -> None:
     if state.commit >= state.term_start:
         early, state.early_reads = state.early_reads, []
         for asker in early:
-            _begin(state, asker)
+            begin(state, asker)
 
 
 def confirm(state: State) -> None:

@@ -28,6 +28,7 @@ from quorum.core.codec import (
     MEMBERS_BYTES_MAX,
     pack,
     pack_mark,
+    read_version,
     unpack,
     unpack_mark,
     unpack_members,
@@ -39,6 +40,8 @@ from quorum.core.messages import (
     NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Entries,
     Forward,
     ForwardReply,
@@ -52,12 +55,11 @@ from quorum.core.messages import (
     RequestVote,
     TimeoutNow,
     VoteReply,
-    read_version,
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
 
-VERSION = 3
+VERSION = 4
 """The protocol version. Servers of different versions refuse each other in the handshake."""
 
 CHUNK_BYTES_MAX = 1 << 20
@@ -98,13 +100,14 @@ class SnapshotChunk:
 # Message types. Never reuse a number.
 _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
-_FORWARD, _FORWARD_REPLY = 9, 10
+_FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
 _HELLO, _CHUNK = 0x40, 0x41  # the first two bytes of a Hello are the same in all versions
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
 _APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQd")
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQId")
+_CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
 _VOTE_REPLY_BODY = struct.Struct("<BBQBBB")
 _INSTALL_SNAPSHOT_BODY = struct.Struct("<BBQQ")
@@ -142,7 +145,11 @@ def decode(data: bytes) -> Message:
 
 
 def _encode(message: Message) -> bytes:
-    if type(message) is AppendEntries:  # `match` is too slow for the two frequent messages
+    if type(message) is ConfirmLeader:  # `match` is too slow for the frequent messages
+        return _CONFIRM_BODY.pack(VERSION, _CONFIRM_LEADER, message.term, message.round)
+    if type(message) is ConfirmReply:
+        return _CONFIRM_BODY.pack(VERSION, _CONFIRM_REPLY, message.term, message.round)
+    if type(message) is AppendEntries:
         return _APPEND_ENTRIES_BODY.pack(
             VERSION, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
             message.commit, message.round, message.sent,
@@ -207,6 +214,16 @@ def _read_append_reply(data: bytes) -> AppendReply:
     return AppendReply(term, round_, match, hint_index, hint_term, version, promise)
 
 
+def _read_confirm_leader(data: bytes) -> ConfirmLeader:
+    _, _, term, round_ = _CONFIRM_BODY.unpack(data)
+    return ConfirmLeader(term, round_)
+
+
+def _read_confirm_reply(data: bytes) -> ConfirmReply:
+    _, _, term, round_ = _CONFIRM_BODY.unpack(data)
+    return ConfirmReply(term, round_)
+
+
 def _read_request_vote(data: bytes) -> RequestVote:
     _, _, term, index, last_term, pre_vote, disrupt = _REQUEST_VOTE_BODY.unpack(data)
     return RequestVote(term, index, last_term, _boolean(pre_vote), _boolean(disrupt))
@@ -266,6 +283,8 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
 _READERS: dict[int, Callable[[bytes], Message]] = {
     _APPEND_ENTRIES: _read_append_entries,
     _APPEND_REPLY: _read_append_reply,
+    _CONFIRM_LEADER: _read_confirm_leader,
+    _CONFIRM_REPLY: _read_confirm_reply,
     _REQUEST_VOTE: _read_request_vote,
     _VOTE_REPLY: _read_vote_reply,
     _INSTALL_SNAPSHOT: _read_install_snapshot,
@@ -285,6 +304,11 @@ def encode_hello(hello: Hello) -> bytes:
         raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
     lengths = map(len, texts)
     return _HELLO_BODY.pack(hello.version, _HELLO, hello.purpose, *lengths) + b"".join(texts)
+
+
+def is_confirmation(body: bytes) -> bool:
+    """Return whether this valid frame body is a `ConfirmLeader` or a `ConfirmReply`."""
+    return _CONFIRM_LEADER <= body[1] <= _CONFIRM_REPLY
 
 
 def is_hello(data: bytes) -> bool:

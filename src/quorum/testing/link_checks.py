@@ -26,6 +26,8 @@ from quorum.core.events import Received
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Entries,
     Identity,
     InstallSnapshot,
@@ -140,6 +142,8 @@ async def carries_every_message(make: LinkFactory) -> None:
         VoteReply(3, granted=True),
         AppendEntries(3, previous_index=3, previous_term=2, commit=1, round=9, entries=entries),
         AppendReply(3, 9, 5),
+        ConfirmLeader(3, 10),
+        ConfirmReply(3, 10),
         TimeoutNow(3),
     ]
     async with running(make, "ann", "bob") as (ann, bob):

@@ -17,9 +17,10 @@ from typing import Any, TypeAlias
 
 import trio
 
+from quorum.core.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied
-from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, read_version
+from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
 from quorum.errors import MachineFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope

@@ -16,8 +16,9 @@ import attrs
 import trio
 
 from quorum.config import Config
+from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
-from quorum.core.messages import VERSION_MAX, Index, Members, NodeId, Term, check_name
+from quorum.core.messages import Index, Members, NodeId, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ConfigError, QuorumError
 from quorum.log import log_event

@@ -6,7 +6,7 @@ import pytest
 from attrs import evolve
 
 from quorum.config import Config
-from quorum.core.effects import Answer
+from quorum.core.effects import Answer, Send
 from quorum.core.events import ReadRequested
 from quorum.core.thrift import DELAYS_MAX
 from quorum.testing.simulation import run
@@ -123,3 +123,52 @@ def test_a_deferred_follower_needs_no_snapshot(make_group):
 
     assert group.snapshots == []
     assert all(len(group.applied[name]) == 25 for name in "abc")
+
+
+def read_constantly(group, *, rounds_per_delay=20):
+    """Read for twice the longest deferral; return the followers that received a message."""
+    start = len(group.log)
+    for _ in range(2 * DELAYS_MAX * rounds_per_delay):
+        group.tag += 1
+        group.step("a", ReadRequested(group.tag))
+        group.pass_time(CONFIG.commit_delay / rounds_per_delay)
+        group.settle()
+    return {effect.to for _, effect in group.log[start:] if isinstance(effect, Send)} - {"a"}
+
+
+def busy_with_reads(make_group):
+    """Return a group whose next heartbeat is far away."""
+    group = make_group("abc", evolve(CONFIG, heartbeat=0.25))
+    group.elect("a")
+    group.pass_time(group.nodes["a"].deadline - group.now + 0.01)
+    read_constantly(group)
+    return group
+
+
+def test_constant_reads_need_no_batches(make_group):
+    """The deferred follower misses nothing."""
+    assert len(read_constantly(busy_with_reads(make_group))) == 1
+
+
+def test_constant_reads_do_not_hide_a_slow_follower(make_group):
+    """The leader asks all followers, and chooses again."""
+    assert read_constantly(busy_with_reads(make_group), rounds_per_delay=2) == {"b", "c"}
+
+
+def test_constant_reads_do_not_hold_back_a_write(make_group):
+    """The deferred follower applies it without waiting for a heartbeat."""
+    group = busy_with_reads(make_group)
+    write(group)
+    read_constantly(group)
+
+    assert all(group.applied[name] == [b"x"] for name in "abc")
+
+
+def test_constant_reads_do_not_hide_a_failed_follower(make_group):
+    """The leader chooses the other one without waiting for a heartbeat."""
+    group = busy_with_reads(make_group)
+    (chosen,) = read_constantly(group)
+    del group.nodes[chosen]
+    read_constantly(group)
+
+    assert group.effects("a", Answer)[-1].tag == group.tag

@@ -45,6 +45,8 @@ from quorum.core.events import (
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Entries,
     Forward,
     ForwardReply,
@@ -428,8 +430,8 @@ def _message(message: Message) -> str:
             return f"Append yes, {term}, the same up to {message.match}"
         case InstallSnapshot(mark=mark):
             return f"InstallSnapshot {term}, up to {mark.index}"
-        case TimeoutNow():
-            return f"TimeoutNow {term}"
+        case TimeoutNow() | ConfirmLeader() | ConfirmReply():
+            return f"{type(message).__name__} {term}"
         case ReadIndex(_, context):
             return f"ReadIndex {term}, question {context}"
         case ReadIndexReply(_, context, index):

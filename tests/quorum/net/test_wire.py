@@ -16,6 +16,8 @@ from quorum.core.messages import (
     NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Entries,
     Forward,
     ForwardReply,
@@ -93,6 +95,8 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(RequestVote, NUMBERS, NUMBERS, NUMBERS, st.booleans(), st.booleans()),
     st.builds(VoteReply, NUMBERS, st.booleans(), st.booleans(), st.booleans()),
     st.builds(InstallSnapshot, NUMBERS, NUMBERS, MARKS),
+    st.builds(ConfirmLeader, NUMBERS, NUMBERS),
+    st.builds(ConfirmReply, NUMBERS, NUMBERS),
     st.builds(TimeoutNow, NUMBERS),
     st.builds(ReadIndex, NUMBERS, NUMBERS),
     st.builds(ReadIndexReply, NUMBERS, NUMBERS, st.none() | NUMBERS),
@@ -116,6 +120,8 @@ SAMPLES: list[Message] = [
     ForwardReply(8, 18, None, "OVERLOADED"),
     Forward(8, 19, (Members(voters=("ann",)).to_bytes(),), Kind.MEMBERS, 7),
     Forward(8, 20, (b"2",), Kind.VERSION),
+    ConfirmLeader(8, 21),
+    ConfirmReply(8, 21),
 ]
 
 

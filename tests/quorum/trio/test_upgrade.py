@@ -60,7 +60,7 @@ async def test_three_servers_are_upgraded_one_by_one(autojump_clock, cluster, re
         await cluster.start(name)
     leader = await cluster.leader()
     assert 5 == await leader.propose(b"b")
-    await leader.read_barrier()
+    await cluster.agree()  # the leader must have heard from all followers
     await leader.upgrade(2)
     assert 2 == leader.statistics().version
     assert 7 == await leader.propose(b"c")

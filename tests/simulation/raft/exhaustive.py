@@ -26,6 +26,7 @@ from quorum.core.lease import confirmed_round, holds_lease
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmReply,
     Entries,
     Message,
     NodeId,
@@ -265,7 +266,7 @@ class Search:
         message = post[2]
         return (
             post[1] == receiver.name
-            and isinstance(message, AppendReply | VoteReply)
+            and isinstance(message, AppendReply | ConfirmReply | VoteReply)
             and message.term < receiver.disk.term
         )
 
@@ -344,7 +345,7 @@ class Search:
         history = self._histories[number]
         if outcome.elected:
             history = _elect(history, after)
-            if self.budget.leases:
+            if self.budget.leases and not history.floors:
                 _check_leases(servers, after)
         if after.state.commit > before.state.commit:
             force = before if before.leads else after  # a leader may step down as it commits
@@ -416,7 +417,8 @@ def _elect(history: History, leader: Local) -> History:
 def _check_leases(servers: tuple[Local, ...], elected: Local) -> None:
     """While a leader holds a lease no other server is elected (thesis 6.4.1).
 
-    Its clock stands still in this search, so the rounds tell whether the lease has ended.
+    Its clock stands still in this search, so the rounds tell whether the lease has ended. That
+    works only before the first read, whose round renews no lease.
     """
     for leader in servers:
         if leader is elected or not leader.leads or not holds_lease(leader.state):

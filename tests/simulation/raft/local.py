@@ -37,6 +37,7 @@ from quorum.core.events import (
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmReply,
     Entries,
     Index,
     Members,
@@ -388,6 +389,8 @@ def _check_said(name: NodeId, disk: SimulatedDisk, to: NodeId, message: Message)
             raise Violation("Vote durability", f"{name} told {to} of a vote that is not on disk")
         case AppendReply(match=int(match)) if disk.last < match:
             raise Violation("Acknowledgement", f"{name} acknowledged {match}, has {disk.last}")
+        case ConfirmReply(term=term) if term < disk.term:
+            raise Violation("Read linearizability", f"{name} confirmed the past term {term}")
         case _:
             pass
     if disk.term < message.term:

@@ -41,6 +41,7 @@ from quorum.core.effects import (
 )
 from quorum.core.messages import (
     AppendReply,
+    ConfirmReply,
     Entries,
     Index,
     InstallSnapshot,
@@ -264,6 +265,8 @@ class Invariants:
                 )
             case AppendReply(term=term, match=int(match)):
                 self._check_acknowledged(name, term, match)
+            case ConfirmReply(term=term) if term < disk.term:
+                raise Violation("Read linearizability", f"{name} confirmed the past term {term}")
             case _:
                 pass
         if disk.term < message.term:

@@ -27,6 +27,8 @@ from quorum.core.events import Event, Proposed, Received
 from quorum.core.messages import (
     AppendEntries,
     AppendReply,
+    ConfirmLeader,
+    ConfirmReply,
     Entries,
     Forward,
     Index,
@@ -228,6 +230,10 @@ def label(message: Message) -> tuple[str, str]:
             return "append", f"snapshot {mark.index}"
         case TimeoutNow():
             return "vote", "you lead"
+        case ConfirmLeader():
+            return "other", "do I lead?"
+        case ConfirmReply():
+            return "other", "you do"
         case ReadIndex():
             return "other", "read?"
         case ReadIndexReply(index=index):

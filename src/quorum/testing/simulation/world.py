@@ -20,6 +20,7 @@ from typing import Any
 from attrs import evolve
 
 from quorum.config import Config
+from quorum.core.codec import read_version
 from quorum.core.effects import (
     Admit,
     Announce,
@@ -55,7 +56,6 @@ from quorum.core.messages import (
     Message,
     NodeId,
     SnapshotMark,
-    read_version,
 )
 from quorum.core.raft import Raft
 from quorum.machine.state_machine import (
