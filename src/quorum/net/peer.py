@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from attrs import define, field
 
+from quorum.core.effects import Send
 from quorum.core.messages import NodeId
 from quorum.net.connection import Connection
+from quorum.net.framing import frame
+from quorum.net.wire import encode
 from quorumkit.addresses import Address
 
-__all__ = ["Peer"]
+__all__ = ["Peer", "frames_by_peer"]
 
 WAITING_BYTES_MAX = 1 << 20
 """Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one
@@ -72,3 +75,17 @@ class Peer:
         """Drop the frames that wait."""
         self.waiting.clear()
         self._waiting_bytes = 0
+
+
+def frames_by_peer(sends: Sequence[Send]) -> Iterable[tuple[NodeId, Sequence[bytes]]]:
+    """Encode messages, and group their frames by recipient, in order."""
+    if len(sends) == 1:
+        return ((sends[0].to, (frame(encode(sends[0].message)),)),)
+    frames: dict[NodeId, list[bytes]] = {}
+    message, encoded = None, b""
+    for send in sends:
+        if send.message is not message:  # a round's message is the same object for many
+            message = send.message
+            encoded = frame(encode(message))
+        frames.setdefault(send.to, []).append(encoded)
+    return frames.items()

@@ -21,7 +21,7 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Send
-from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, Message, NodeId
+from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
 from quorum.log import log_event
 from quorum.net import snapshot_transfer as transfer
@@ -36,16 +36,16 @@ from quorum.net.connection import (
     greet,
     welcome,
 )
-from quorum.net.framing import FRAME_BYTES_MAX, FrameReader, frame
+from quorum.net.framing import FRAME_BYTES_MAX, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
-from quorum.net.peer import Peer
+from quorum.net.peer import Peer, frames_by_peer
 from quorum.net.tls import Tls
 from quorum.net.wire import (
     Hello,
     Purpose,
-    encode,
     frame_bytes_max,
+    is_confirmation,
 )
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
@@ -89,6 +89,8 @@ class TcpLinks:
             Either all servers use it, or none.
         snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
             low, the log grows faster than a follower catches up.
+        busy_poll: while linearizable reads follow each other within 0.5 ms, poll for the next
+            message instead of sleeping. That is faster, but keeps a core busy. Not used with TLS.
         random: varies the pauses between attempts to connect.
 
     Raises:
@@ -107,6 +109,7 @@ class TcpLinks:
         config: Config = Config(),  # noqa: B008 - a frozen value
         tls: Tls | None = None,
         snapshot_rate: float | None = None,
+        busy_poll: bool = True,
         random: Random | None = None,
     ) -> None:
         if (listen is None) == (listener is None):
@@ -137,6 +140,7 @@ class TcpLinks:
         self._tls = tls
         self._random = random or Random()
         self._heartbeat = config.heartbeat
+        self._busy_poll = busy_poll
         self._peers: dict[NodeId, Peer] = {}
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
@@ -192,19 +196,11 @@ class TcpLinks:
         """See `Link.send`."""
         if self._receiver is not None and self._receiver.identity is not self._own.identity:
             self._own.announce(self._hello(), self._peers.values())
-        frames: dict[NodeId, list[bytes]] = {}
-        message: Message | None = None
-        encoded = b""
-        for send in sends:
-            if send.message is not message:  # a round's message is the same object for many
-                message = send.message
-                encoded = frame(encode(message))
-            frames.setdefault(send.to, []).append(encoded)
-        for name, batch in frames.items():
+        for name, frames in frames_by_peer(sends):
             peer = self._peers.get(name)
             if peer is None:
                 self._log_unknown(name)
-            elif not peer.send(batch):
+            elif not peer.send(frames):
                 self._dial_if_needed(peer)
 
     async def send_snapshot(
@@ -333,8 +329,10 @@ class TcpLinks:
         peer.opened(connection)
         try:
             with connection.scope:
-                while bodies := await connection.receive():
+                poll = False
+                while bodies := await connection.receive(poll=poll):
                     receiver.received(sender.decode(bodies))
+                    poll = self._busy_poll and is_confirmation(bodies[-1])  # it would slow writes
             if connection.scope.cancelled_caught:
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")
