@@ -119,7 +119,7 @@ class SocketNetwork:
         role = server_role(config.datacenter)
         tls = None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, role=role)
         return quorum.TcpLinks(
-            config.name, cluster_id, listener=listener, config=config.raft, tls=tls, busy_poll=False
+            config.name, cluster_id, listener=listener, config=config.raft, tls=tls
         )
 
     async def serve(self, answer: Answer) -> None:

@@ -75,14 +75,6 @@ def _check_text(_: Settings, attribute: Attribute[str], value: object) -> None:
         raise ConfigError(f"{attribute.name} is {value!r}, must be a text, and not empty")
 
 
-def _busy_poll(value: object) -> bool:
-    """Accept a boolean, or the text of one from an environment variable."""
-    text = str(value).lower()
-    if text not in ("true", "false"):
-        raise ConfigError(f"busy_poll is {value!r}, must be true or false")
-    return text == "true"
-
-
 @frozen(kw_only=True)
 class Settings:
     """The settings of one server. Raise `ConfigError` if one of them is invalid."""
@@ -101,8 +93,6 @@ class Settings:
     """`host:port`; by default this server's address in `members`."""
     raft: Config = field(factory=Config)
     tls: Tls | None = None
-    busy_poll: bool = field(default=True, converter=_busy_poll)
-    """See `TcpLinks`: quick series of reads become faster, but keep a core busy."""
 
     @listen.default
     def _usual_listen(self) -> str:
@@ -146,7 +136,6 @@ class Settings:
             addresses=self.members,
             config=self.raft,
             tls=self.tls,
-            busy_poll=self.busy_poll,
         )
         return Parts(storage=storage, links=links, config=self.raft)
 

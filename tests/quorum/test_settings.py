@@ -142,12 +142,3 @@ def test_errors_name_their_sources(file, monkeypatch):
     monkeypatch.setenv("SHOP_COLOUR", "red")
     with pytest.raises(ConfigError, match=r"shop.toml and SHOP_\.\.\. has no setting 'colour'"):
         load_settings(file, environment="SHOP_")
-
-
-def test_polling_can_be_turned_off(file, monkeypatch):
-    """The setting reaches the links, and a wrong value does not count as true."""
-    monkeypatch.setenv("SHOP_BUSY_POLL", "false")
-    assert load_settings(file, environment="SHOP_").parts()["links"]._busy_poll is False
-    monkeypatch.setenv("SHOP_BUSY_POLL", "never")
-    with pytest.raises(ConfigError, match="true or false"):
-        load_settings(file, environment="SHOP_")

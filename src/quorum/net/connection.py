@@ -31,7 +31,6 @@ import trio
 
 from quorum.errors import ProtocolError
 from quorum.net.framing import FrameReader, frame
-from quorum.net.polling import Poller
 from quorum.net.wire import Hello, decode_hello, encode_hello
 
 MAGIC = b"QRM1"
@@ -96,7 +95,6 @@ class Connection:
         self._notice_seconds = notice_seconds
         self._next_notice = 0.0
         self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
-        self._poller = None if self._socket is None else Poller(self._socket)
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
@@ -131,20 +129,16 @@ class Connection:
         while self._outbox and self._outbox_bytes + size > OUTBOX_BYTES_MAX:
             await self._senders.park()
 
-    async def receive(self, *, poll: bool = False) -> list[bytes]:
+    async def receive(self) -> list[bytes]:
         """Return the bodies of the frames that one read completed; none at the end of the stream.
 
-        With `poll` the next frame is expected very soon (see `quorum.net.polling`). Raise `OSError`
-        or `ProtocolError` when the stream breaks or ends within a frame.
+        Raise `OSError` or `ProtocolError` when the stream breaks or ends within a frame.
         """
         while True:
             if self._socket is None:
                 data = await _receive_some(self._stream)
             else:
-                if poll and self._poller is not None:
-                    await self._poller.wait_readable()
-                else:
-                    await trio.lowlevel.wait_readable(self._socket.fileno())
+                await trio.lowlevel.wait_readable(self._socket.fileno())
                 try:
                     data = os.read(self._socket.fileno(), READ_BYTES)
                 except BlockingIOError:

@@ -41,12 +41,7 @@ from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer, frames_by_peer
 from quorum.net.tls import Tls
-from quorum.net.wire import (
-    Hello,
-    Purpose,
-    frame_bytes_max,
-    is_confirmation,
-)
+from quorum.net.wire import Hello, Purpose, frame_bytes_max
 from quorum.storage import StoredSnapshot
 from quorumkit.addresses import check_address, format_address, parse_address
 from quorumkit.certificates import certificate_names
@@ -89,8 +84,6 @@ class TcpLinks:
             Either all servers use it, or none.
         snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
             low, the log grows faster than a follower catches up.
-        busy_poll: while linearizable reads follow each other within 0.5 ms, poll for the next
-            message instead of sleeping. That is faster, but keeps a core busy. Not used with TLS.
         random: varies the pauses between attempts to connect.
 
     Raises:
@@ -109,7 +102,6 @@ class TcpLinks:
         config: Config = Config(),  # noqa: B008 - a frozen value
         tls: Tls | None = None,
         snapshot_rate: float | None = None,
-        busy_poll: bool = True,
         random: Random | None = None,
     ) -> None:
         if (listen is None) == (listener is None):
@@ -140,7 +132,6 @@ class TcpLinks:
         self._tls = tls
         self._random = random or Random()
         self._heartbeat = config.heartbeat
-        self._busy_poll = busy_poll
         self._peers: dict[NodeId, Peer] = {}
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
@@ -329,10 +320,8 @@ class TcpLinks:
         peer.opened(connection)
         try:
             with connection.scope:
-                poll = False
-                while bodies := await connection.receive(poll=poll):
+                while bodies := await connection.receive():
                     receiver.received(sender.decode(bodies))
-                    poll = self._busy_poll and is_confirmation(bodies[-1])  # it would slow writes
             if connection.scope.cancelled_caught:
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")

@@ -306,11 +306,6 @@ def encode_hello(hello: Hello) -> bytes:
     return _HELLO_BODY.pack(hello.version, _HELLO, hello.purpose, *lengths) + b"".join(texts)
 
 
-def is_confirmation(body: bytes) -> bool:
-    """Return whether this valid frame body is a `ConfirmLeader` or a `ConfirmReply`."""
-    return _CONFIRM_LEADER <= body[1] <= _CONFIRM_REPLY
-
-
 def is_hello(data: bytes) -> bool:
     """Return whether this body is a `Hello`. A server repeats it when its identity changes."""
     return len(data) > 1 and data[1] == _HELLO
