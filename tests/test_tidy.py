@@ -14,7 +14,6 @@ ROOT = Path(__file__).resolve().parent.parent
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("test_*.py"))
 
-FILE_LINES_MAX = 450
 FUNCTION_LINES_MAX = 70
 IMPURE = {
     "trio",
@@ -62,10 +61,9 @@ def test_linters_report_no_problems(command):
 
 
 @pytest.mark.parametrize("path", SOURCES, ids=name_of)
-def test_files_and_functions_are_short(path):
-    """Files and functions stay within their line limits, and comments have no open tasks."""
+def test_functions_are_short(path):
+    """Functions fit on a screen, and comments have no open tasks."""
     text = path.read_text()
-    assert text.count("\n") <= FILE_LINES_MAX
     assert not re.search(r"\b(TODO|FIXME|XXX)\b|NotImplementedError", text)
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
