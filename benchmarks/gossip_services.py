@@ -26,8 +26,8 @@ import trio
 import rumor
 from benchmarks.gossip import loopback
 from catalog import Agent, AgentConfig, Service, TtlCheck, open_catalog
-from catalog.gossip.view import Published
-from catalog.values.wire import dumps, loads
+from catalog.features.gossip_services.view import Published
+from catalog.rpc.codec import dumps, loads
 
 INSTANCES = 5
 TIMEOUT = 60.0

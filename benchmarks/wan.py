@@ -28,7 +28,7 @@ from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
-from catalog.requests import ExecuteQuery
+from catalog.requests.reads import ExecuteQuery
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 60.0

@@ -19,9 +19,10 @@ from catalog import AgentConfig, Service, open_catalog
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.config_file import CHECKS
 from catalog.interfaces.http.app import ROUTES
-from catalog.node.probes import PROBES
-from catalog.requests import Ping, Write
-from catalog.values.checks import UnixCheck
+from catalog.features.local.probes import PROBES
+from catalog.requests import Ping
+from catalog.requests.writes import Write
+from catalog.features.services.checks import UnixCheck
 from catalog.values.commands import AppendKey
 from quorum.config import Config
 from quorum.core.events import Recovered
@@ -76,7 +77,7 @@ def edits() -> list[tuple[str, str, str]]:
         ("values/commands.py", "PutKey | DeleteKey", "AppendKey | "),
         ("state/keys.py", "            case PutKey():", case),
         ("state/keys.py", "from attrs", "from catalog.values.results import Refusal\n"),
-        ("state/keys.py", "from attrs", "from catalog.values.limits import VALUE_BYTES_MAX\n"),
+        ("state/keys.py", "from attrs", "from catalog.limits import VALUE_BYTES_MAX\n"),
         ("state/keys.py", "DeleteKey, KeyOperation", "AppendKey, "),
         ("interfaces/cli/service_arguments.py", "    _add_services(commands)", arguments),
         ("interfaces/cli/queries.py", "async def members(", f"{command}\n\n"),

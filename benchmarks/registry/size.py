@@ -12,12 +12,13 @@ import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, TtlCheck
-from catalog.client.cache import Cache
-from catalog.requests import Info, Write
+from catalog.requests.agent import Info
+from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
 from catalog.values.commands import Command, Operation, RegisterNode, RegisterService, batches
 from catalog.values.model import CheckState, Instance, View
 from catalog.values.results import Applied
+from catalog.watch.cache import Cache
 
 PER_NODE = 100
 PER_SERVICE = 10

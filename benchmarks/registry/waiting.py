@@ -18,7 +18,7 @@ import catalog
 from benchmarks.registry.cluster import Agent, Registry
 from benchmarks.registry.http import Browser, Request
 from catalog import Client, Service
-from catalog.requests import Get, Lookup, Read
+from catalog.requests.reads import Get, Lookup, Read
 
 PAUSE_SECONDS = 0.02
 """The pause between two changes, in which the blocking queries are sent again."""

@@ -4,12 +4,7 @@ __all__: list[str]  # noqa: PYI035 - all names below
 
 from catalog import blocking as blocking
 from catalog.agent import Agent as Agent
-from catalog.client.api import Catalog as Catalog
-from catalog.client.locks import Held as Held
-from catalog.client.locks import LiveSession as LiveSession
-from catalog.client.remote import Client as Client
-from catalog.client.remote import connect as connect
-from catalog.client.subscriptions import Subscription as Subscription
+from catalog.api import Catalog as Catalog
 from catalog.config.access import AccessConfig as AccessConfig
 from catalog.config.agent import AgentConfig as AgentConfig
 from catalog.config.tls import Trust as Trust
@@ -32,11 +27,15 @@ from catalog.errors import SessionLost as SessionLost
 from catalog.errors import StartError as StartError
 from catalog.errors import TokenNotFound as TokenNotFound
 from catalog.errors import Unavailable as Unavailable
+from catalog.features.sessions.locks import Held as Held
+from catalog.features.sessions.locks import LiveSession as LiveSession
 from catalog.open import open_catalog as open_catalog
-from catalog.requests import Answer as Answer
-from catalog.requests import Consistency as Consistency
-from catalog.requests import Member as Member
-from catalog.requests import MemberHealth as MemberHealth
+from catalog.requests.agent import Member as Member
+from catalog.requests.agent import MemberHealth as MemberHealth
+from catalog.requests.reads import Answer as Answer
+from catalog.requests.reads import Consistency as Consistency
+from catalog.rpc.remote import Client as Client
+from catalog.rpc.remote import connect as connect
 from catalog.values.model import Behaviour as Behaviour
 from catalog.values.model import Change as Change
 from catalog.values.model import ChangeKind as ChangeKind
@@ -53,3 +52,4 @@ from catalog.values.model import Status as Status
 from catalog.values.model import TcpCheck as TcpCheck
 from catalog.values.model import TtlCheck as TtlCheck
 from catalog.values.model import View as View
+from catalog.watch.subscriptions import Subscription as Subscription

@@ -20,26 +20,26 @@ from attrs import define, evolve
 
 import quorum
 import rumor
-from catalog.access.control import AccessControl
-from catalog.access.dns_token import ForDns
-from catalog.client.api import Catalog
+from catalog.api import Catalog
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.bootstrap_task import wait_removed
+from catalog.cluster.join import other_datacenter
+from catalog.cluster.key_rotation import change_keys
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.tls import Trust
 from catalog.errors import CatalogError, ConfigError, Unavailable
-from catalog.node.anti_entropy import AntiEntropy
-from catalog.node.join import other_datacenter
-from catalog.node.keys import change_keys
-from catalog.node.members import KnownAgents
-from catalog.node.problems import ProblemReports
-from catalog.node.statistics import AgentStatistics
-from catalog.node.unique_name import UniqueName
-from catalog.requests import (
+from catalog.features.acl.control import AccessControl
+from catalog.features.acl.dns_token import ForDns
+from catalog.features.history.problems import ProblemReports
+from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.queries.failover import execute
+from catalog.requests.agent import (
     AgentDetails,
     AgentInfo,
     ChangeKeys,
-    ExecuteQuery,
     ForceLeave,
-    GetNode,
     Info,
     InspectAgent,
     InspectCluster,
@@ -49,19 +49,17 @@ from catalog.requests import (
     Members,
     Metrics,
     Reload,
-    Request,
-    answers,
 )
+from catalog.requests.reads import ExecuteQuery, GetNode
+from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Route, ServerRoute
 from catalog.rpc.network import Network
-from catalog.server.autopilot_task import Autopilot
-from catalog.server.bootstrap_task import wait_removed
-from catalog.server.replica import Replica
+from catalog.rpc.request import Request, answers
+from catalog.statistics import AgentStatistics
+from catalog.store.replica import Replica
+from catalog.unchecked import replaced
 from catalog.values.model import Role
-from catalog.values.unchecked import replaced
-from catalog.values.wire import unpacked
-from catalog.wan.failover import execute
 from catalog.wan.pool import Pool
 
 log = logging.getLogger("catalog")

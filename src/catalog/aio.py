@@ -15,13 +15,13 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, Generic, TypeVar
 
-from catalog import agent
+from catalog import agent, api
 from catalog import open as opening
-from catalog.client import api, locks
-from catalog.client import remote as client
-from catalog.client.held import HeldFacade, SessionFacade, ended
-from catalog.client.subscriptions import Following
-from catalog.requests import Request
+from catalog.features.sessions import locks
+from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
+from catalog.rpc import remote as client
+from catalog.rpc.request import Request
+from catalog.watch.subscriptions import Following
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,

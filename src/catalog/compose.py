@@ -27,49 +27,50 @@ import trio
 
 import quorum
 import rumor
-from catalog.access.audit import Audit, open_audit
-from catalog.access.control import AccessControl
-from catalog.access.server import AccessServer
 from catalog.agent import Agent, Parts
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.bootstrap_task import Bootstrap, follow_servers
+from catalog.cluster.data_directory import DataDirectory, metadata_of
+from catalog.cluster.join import join_cluster
+from catalog.cluster.keyring import load_keyring
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.raft_cluster import RaftCluster
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.config.tls import Trust
 from catalog.errors import AgentFailed, StartError
-from catalog.gossip.overview import MergedOverview
-from catalog.gossip.publisher import Publisher
-from catalog.gossip.reads import READS, MergedReads
-from catalog.gossip.view import GossipView
-from catalog.node.anti_entropy import AntiEntropy
-from catalog.node.cached import LookupCache
-from catalog.node.checks import CheckRunner
-from catalog.node.coordinate import CoordinateUpdates
-from catalog.node.join import join_cluster
-from catalog.node.keyring import load_keyring
-from catalog.node.local import NODE
-from catalog.node.members import KnownAgents
-from catalog.node.persistence import open_record
-from catalog.node.problems import ProblemReports
-from catalog.node.raft_cluster import RaftCluster
-from catalog.node.user_events import UserEvents
-from catalog.requests import Handler, Overview, handlers_of
+from catalog.features.acl.audit import Audit, open_audit
+from catalog.features.acl.control import AccessControl
+from catalog.features.acl.server import AccessServer
+from catalog.features.coordinates.batches import CoordinateBatches
+from catalog.features.coordinates.updates import CoordinateUpdates
+from catalog.features.events.user_events import UserEvents
+from catalog.features.gossip_services.overview import MergedOverview
+from catalog.features.gossip_services.publisher import Publisher
+from catalog.features.gossip_services.reads import READS, MergedReads
+from catalog.features.gossip_services.view import GossipView
+from catalog.features.history.overview import OverviewServer
+from catalog.features.history.problems import ProblemReports
+from catalog.features.history.requests import Overview
+from catalog.features.history.server import HistoryServer
+from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.local.cached import LookupCache
+from catalog.features.local.checks import CheckRunner
+from catalog.features.local.persistence import open_record
+from catalog.features.local.registrations import NODE
+from catalog.features.services.protection import Guard
+from catalog.features.services.reconciler import Reconciler
+from catalog.features.sessions.expiry import Expiry
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder, LeaderHint, NoRoute, Route, ServerRoute, shuffled
 from catalog.rpc.network import Network
-from catalog.server.autopilot_task import Autopilot
-from catalog.server.bootstrap_task import Bootstrap, follow_servers
-from catalog.server.coordinates import CoordinateBatches
-from catalog.server.data_directory import DataDirectory, metadata_of
-from catalog.server.expiry import Expiry
-from catalog.server.history import HistoryServer
-from catalog.server.overview import OverviewServer
-from catalog.server.protection import Guard
-from catalog.server.reconciler import Reconciler
-from catalog.server.replica import Replica
-from catalog.server.snapshot_downloads import Snapshots
-from catalog.server.subscriptions import Subscriptions
-from catalog.state.restore import RestorableRegistry
+from catalog.rpc.request import Handler, handlers_of
+from catalog.store.replica import Replica
+from catalog.store.restore import RestorableRegistry
+from catalog.store.snapshot_downloads import Snapshots
 from catalog.wan.names import wan_name
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute
+from catalog.watch.server import Subscriptions
 from quorumkit.nursery import background_tasks
 
 WAN_MEMBERS: Final = "members-wan"

@@ -18,7 +18,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 import quorum
-from catalog.node.statistics import AgentStatistics
+from catalog.statistics import AgentStatistics
 from catalog.values.model import Status
 from quorum.metrics import ServerCollector
 from quorumkit.metrics import collected

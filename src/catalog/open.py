@@ -13,19 +13,19 @@ from attrs import define, evolve
 import quorum
 import rumor
 from catalog.agent import Agent
+from catalog.cluster.data_directory import open_data_directory
+from catalog.cluster.raft_tls import ServersOnly
 from catalog.compose import compose
 from catalog.config.agent import Address, AgentConfig, format_address, parse_address
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings
 from catalog.config.tls import Trust, server_role
 from catalog.errors import ProtocolError, StartError
+from catalog.limits import WILDCARDS
 from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.serving import Answer, Serving
-from catalog.server.data_directory import open_data_directory
-from catalog.server.raft_tls import ServersOnly
-from catalog.values.limits import WILDCARDS
 from catalog.wan.names import certified, wan_name
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.nursery import background_tasks

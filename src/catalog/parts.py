@@ -5,10 +5,10 @@ GOSSIP, RAFT    these bytes for `rumor` and `quorum`
 decide          the autopilot's rules: which servers should be voters
 """
 
+from catalog.cluster.autopilot import Record, Seen, Standing, Vital, decide
+from catalog.cluster.autopilot_config import Rules
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.rpc.listener import ProtocolListener, SharedListener, open_listener
-from catalog.server.autopilot import Record, Seen, Standing, Vital, decide
-from catalog.values.autopilot import Rules
 from quorum.net.tcp import MAGIC as RAFT
 from rumor.wire.codec import MAGIC as GOSSIP
 

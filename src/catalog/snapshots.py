@@ -2,12 +2,12 @@
 
     catalog-snapshot/1
     {"cluster": ..., "index": ..., "sha256": ..., "size": ..., "time": ..., "version": ...}
-    (the image: see `catalog.state.snapshot`)
+    (the image: see `catalog.store.snapshot`)
 
 The first two lines are text, the image is what servers exchange. The HTTP interface compresses the
 file with gzip, as Consul does; both forms can be restored everywhere.
 Saving does not disturb other requests. Restoring replaces everything on all servers with one log
-entry (see `catalog.state.restore`).
+entry (see `catalog.store.restore`).
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
-from catalog.client.api import Catalog
-from catalog.errors import CatalogError, ProtocolError, Refused
-from catalog.requests import Info
-from catalog.requests.operator import (
+from catalog.api import Catalog
+from catalog.cluster.operator import (
     SNAPSHOT_CHUNK_BYTES,
     OpenSnapshot,
     ReadSnapshot,
     RestoreChunk,
 )
+from catalog.errors import CatalogError, ProtocolError, Refused
+from catalog.requests.agent import Info
 
 MARK: Final = b"catalog-snapshot/1\n"
 HEAD_BYTES_MAX: Final = 4096
@@ -57,7 +57,7 @@ class Saved:
 
     def counts(self) -> dict[str, int]:
         """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""
-        from catalog.state.snapshot import Image  # noqa: PLC0415 - slow, and rarely needed
+        from catalog.store.snapshot import Image  # noqa: PLC0415 - slow, and rarely needed
 
         image = Image.from_bytes(self.image)
         return {

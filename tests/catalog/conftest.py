@@ -14,10 +14,10 @@ from attrs import define, field
 
 import rumor
 from catalog import Agent, AgentConfig, open_catalog
+from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.values.commands import Command
 from catalog.values.results import Applied
-from catalog.values.wire import encode
 from quorum.core.messages import Entries
 
 PATIENCE = 40.0

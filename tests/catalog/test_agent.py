@@ -25,8 +25,8 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog.server.data_directory import DataDirectory
-from catalog.server.reconcile import SERVERS
+from catalog.cluster.data_directory import DataDirectory
+from catalog.features.services.reconcile import SERVERS
 from quorum import Members, MemoryStorage
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")

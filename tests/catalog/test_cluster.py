@@ -19,7 +19,7 @@ from catalog import (
     View,
     connect,
 )
-from catalog.requests import Lookup
+from catalog.requests.reads import Lookup
 
 PATIENCE = 40.0
 

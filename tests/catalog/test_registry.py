@@ -20,19 +20,9 @@ from catalog import (
     connect,
     open_catalog,
 )
-from catalog.requests import (
-    Checks,
-    Get,
-    GetNode,
-    Items,
-    LocalChecks,
-    Lookup,
-    Maintain,
-    RegisterLocalCheck,
-    Report,
-    Sessions,
-    Write,
-)
+from catalog.features.local.requests import LocalChecks, Maintain, RegisterLocalCheck, Report
+from catalog.requests.reads import Checks, Get, GetNode, Items, Lookup, Sessions
+from catalog.requests.writes import Write
 from catalog.values.commands import (
     Batch,
     DestroySession,

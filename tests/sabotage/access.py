@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from catalog.access import visible
-from catalog.access.authorizer import Authorizer
-from catalog.access.permissions import Permissions
+from catalog.features.acl import visible
+from catalog.features.acl.authorizer import Authorizer
+from catalog.features.acl.permissions import Permissions
 from catalog.rpc import serving
 from catalog.values.model import KeyValue
 from tests.sabotage.rows import Named, broken
 
-MODEL = Named("tests/catalog/access/test_model.py::test_all_requests_agree_with_the_model[deny]")
+MODEL = Named(
+    "tests/catalog/features/acl/test_model.py::test_all_requests_agree_with_the_model[deny]"
+)
 REVOKED = (
-    "tests/catalog/access/test_operations.py::test_a_subscription_gets_nothing_after_a_revocation"
+    "tests/catalog/features/acl/test_operations.py"
+    "::test_a_subscription_gets_nothing_after_a_revocation"
 )
 
 
@@ -23,7 +26,7 @@ def keys_not_filtered(patch):
 
 @broken(
     Named(
-        "tests/catalog/access/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
+        "tests/catalog/features/acl/test_permissions.py::test_a_rule_for_one_name_does_not_cover_longer_names"
     )
 )
 def prefix_decided_like_a_name(patch):

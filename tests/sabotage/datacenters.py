@@ -9,13 +9,15 @@ import trio
 from attrs import evolve
 
 from catalog import agent
-from catalog.client.api import Scoped
+from catalog.api import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
-from catalog.requests import Answerer, Follow, FollowKeys, Get, Write
+from catalog.features.queries import failover
+from catalog.requests.reads import Follow, FollowKeys, Get
+from catalog.requests.writes import Write
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
-from catalog.wan import failover
+from catalog.rpc.request import Answerer
 from catalog.wan.pool import Pool
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken

@@ -16,23 +16,24 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.client.locks import LiveSession
-from catalog.client.subscriptions import Following
-from catalog.node import anti_entropy
-from catalog.node.anti_entropy import AntiEntropy
-from catalog.node.difference import difference
-from catalog.requests import Consistency
-from catalog.server import leases, reconcile
-from catalog.server.leases import SessionClock
-from catalog.server.replica import Replica
+from catalog.features.kv.locks import Locks
+from catalog.features.kv.table import KeyTable
+from catalog.features.local import anti_entropy
+from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.local.difference import difference
+from catalog.features.services import reconcile
+from catalog.features.sessions import leases
+from catalog.features.sessions.leases import SessionClock
+from catalog.features.sessions.locks import LiveSession
+from catalog.requests.reads import Consistency
+from catalog.rpc.codec import LogCommand, loads
 from catalog.state import registry as state_machine
-from catalog.state.history import History
-from catalog.state.keys import KeyTable
-from catalog.state.locks import Locks
 from catalog.state.registry import Registry
 from catalog.state.watch import WatchedRegistry
+from catalog.store.replica import Replica
 from catalog.values.commands import DeregisterService
-from catalog.values.wire import LogCommand, loads
+from catalog.watch.history import History
+from catalog.watch.subscriptions import Following
 from tests.sabotage import datacenters
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import Named, Row, broken
@@ -99,7 +100,7 @@ def session_never_expires(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/client/test_locks.py"
+        "tests/catalog/features/sessions/test_locks.py"
         "::test_tasks_of_one_session_hold_a_lock_one_after_the_other",
         rows="tests.sabotage.registry",
     )
@@ -149,7 +150,7 @@ def age_hidden(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/client/test_subscriptions.py::test_transit_time_counts_towards_the_age",
+        "tests/catalog/watch/test_subscriptions.py::test_transit_time_counts_towards_the_age",
         rows="tests.sabotage.registry",
     )
 )
@@ -203,18 +204,18 @@ def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/client/test_multiplexer.py::test_a_lost_answer_loses_no_change",
+        "tests/catalog/watch/test_multiplexer.py::test_a_lost_answer_loses_no_change",
         rows="tests.sabotage.registry",
     )
 )
 def repeated_poll_accepted(patch: pytest.MonkeyPatch) -> None:
     """A server continues a session although the answer to a poll was lost."""
-    patch.setattr("catalog.server.subscriptions.Client.accepts", lambda *_: True)
+    patch.setattr("catalog.watch.server.Client.accepts", lambda *_: True)
 
 
 @broken(
     Named(
-        "tests/catalog/access/test_operations.py"
+        "tests/catalog/features/acl/test_operations.py"
         "::test_a_subscription_gets_nothing_after_a_revocation",
         rows="tests.sabotage.registry",
     )
@@ -222,7 +223,7 @@ def repeated_poll_accepted(patch: pytest.MonkeyPatch) -> None:
 def pushes_not_authorized(patch: pytest.MonkeyPatch) -> None:
     """A server pushes changes without checking the present permissions of their subscriber."""
     patch.setattr(
-        "catalog.access.authorizer.Authorizer._push",
+        "catalog.features.acl.authorizer.Authorizer._push",
         lambda _, __, request, found: request.push(found),
     )
 
@@ -295,13 +296,13 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/access/test_monitoring.py::test_hidden_items_are_neither_listed_nor_counted",
+        "tests/catalog/features/acl/test_monitoring.py::test_hidden_items_are_neither_listed_nor_counted",
         rows="tests.sabotage.registry",
     )
 )
 def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
     """The history shows events of services and keys that the caller may not read."""
-    patch.setattr("catalog.server.history.is_visible", lambda *_: True)
+    patch.setattr("catalog.features.history.server.is_visible", lambda *_: True)
 
 
 @broken(
@@ -335,7 +336,7 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 )
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The server port decodes CBOR tags, some of which take seconds."""
-    patch.setattr("catalog.values.wire.STRICT", {})
+    patch.setattr("catalog.rpc.codec.STRICT", {})
 
 
 ROWS: dict[str, Row] = {

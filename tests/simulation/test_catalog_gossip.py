@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog.requests import Lookup
+from catalog.requests.reads import Lookup
 from catalog.values.model import Status
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants

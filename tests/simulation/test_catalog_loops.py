@@ -16,7 +16,7 @@ from attrs import define, field
 
 from benchmarks.cluster import free_ports
 from catalog import connect
-from catalog.client.api import Catalog
+from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.interfaces.demo.processes import Child, Supervisor
 from catalog.values.model import KeyValue

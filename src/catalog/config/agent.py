@@ -19,13 +19,13 @@ from attrs.validators import instance_of, optional
 
 import quorum.config
 import rumor.config
+from catalog.cluster.autopilot_config import Rules
 from catalog.config import PORT, PORT_WAN, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
-from catalog.values.autopilot import Rules
-from catalog.values.limits import WILDCARDS, check_meta, check_name, sealed
+from catalog.limits import WILDCARDS, check_meta, check_name, sealed
 from quorumkit.addresses import Address, format_address, is_srv_name
 from rumor.keyring import KEY_BYTES
 

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeAlias
 
 from attrs import define, frozen
 
-from catalog.values.patterns import Pattern
+from catalog.patterns import Pattern
 
 __all__ = ["ANY_KEY", "EXPRESSION_CHARS_MAX", "Fields", "Filter", "FilterError", "parse_filter"]
 

@@ -10,8 +10,9 @@ import trio
 from cattrs import Converter
 
 from catalog import Catalog
+from catalog.cluster.operator import Health, ServerHealth
 from catalog.errors import CatalogError
-from catalog.requests import Health, Overview, OverviewReport, ServerHealth
+from catalog.features.history.requests import Overview, OverviewReport
 
 __all__ = ["load_overview", "parse_time", "to_json"]
 

@@ -9,30 +9,10 @@ from typing import Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.access.needs import FILTERED, OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
-from catalog.requests.base import Answerer, Request, request
-from catalog.values.limits import check_name
+from catalog.limits import check_name
+from catalog.rpc.needs import FILTERED, OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
+from catalog.rpc.request import Answerer, Request, request
 from catalog.values.model import Role
-
-__all__ = [
-    "AgentDetails",
-    "AgentInfo",
-    "ChangeKeys",
-    "ForceLeave",
-    "Info",
-    "InspectAgent",
-    "InspectCluster",
-    "JoinOthers",
-    "KeyAction",
-    "KeysReport",
-    "Leave",
-    "Member",
-    "MemberHealth",
-    "Members",
-    "Metrics",
-    "Reload",
-]
-
 
 LEAVE_SECONDS_MAX: Final = 20.0
 """The longest time that an agent needs to leave."""

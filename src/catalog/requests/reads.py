@@ -15,9 +15,8 @@ from typing import Any, Final, Generic
 from attrs import field, frozen
 from attrs.validators import in_, instance_of, optional
 
-from catalog.access.needs import FILTERED, READ, Facts, Need, Needs, filtered, need
-from catalog.requests.base import Answerer, Blocking, Push, Request, Streaming, T_co, request
-from catalog.values.limits import (
+from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
+from catalog.limits import (
     check_index,
     check_interval,
     check_key,
@@ -27,6 +26,8 @@ from catalog.values.limits import (
     mapping_field,
     seconds,
 )
+from catalog.rpc.needs import FILTERED, READ, Facts, Need, Needs, filtered, need
+from catalog.rpc.request import Answerer, Blocking, Push, Request, Streaming, T_co, request
 from catalog.values.model import (
     REPLICATIONS,
     Coordinate,
@@ -41,38 +42,6 @@ from catalog.values.model import (
     Update,
     View,
 )
-from catalog.values.prepared_queries import PreparedQuery, QueryResult, QueryService
-
-__all__ = [
-    "WAIT_SECONDS_MAX",
-    "Answer",
-    "AskedQuery",
-    "AskedSession",
-    "Checks",
-    "Consistency",
-    "Coordinates",
-    "ExecuteQuery",
-    "ExplainQuery",
-    "Follow",
-    "FollowKeys",
-    "FollowMany",
-    "FollowedNews",
-    "Get",
-    "GetNode",
-    "GossipServices",
-    "Items",
-    "KeyNews",
-    "Keys",
-    "Lookup",
-    "News",
-    "Nodes",
-    "Queries",
-    "Read",
-    "Reply",
-    "RunQuery",
-    "Services",
-    "Sessions",
-]
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""

@@ -6,16 +6,14 @@ from collections.abc import Iterator
 
 from attrs import field, frozen
 
-from catalog.access.commands import needs_of_command
-from catalog.access.needs import WRITE, Facts, Need, Needs
-from catalog.requests.base import Answerer, Request, request
+from catalog.features.acl.commands import needs_of_command
+from catalog.limits import check_name
+from catalog.rpc.codec import EncodedCommand, encode
+from catalog.rpc.needs import WRITE, Facts, Need, Needs
+from catalog.rpc.request import Answerer, Request, request
 from catalog.values.commands import Command
-from catalog.values.limits import check_name
 from catalog.values.model import Session
 from catalog.values.results import Applied
-from catalog.values.wire import EncodedCommand, encode
-
-__all__ = ["RenewSession", "Write"]
 
 
 def _encoded(command: Command | EncodedCommand) -> EncodedCommand:

@@ -20,8 +20,8 @@ from attrs import define, field
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
-from catalog.requests import PUSHES_MAX, Request, Streaming
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
+from catalog.rpc.codec import Packed, dumps, unpacked
 from catalog.rpc.errors import ConnectionLost, Unreachable, raised
 from catalog.rpc.frames import (
     ANSWER_BYTES_MAX,
@@ -37,7 +37,7 @@ from catalog.rpc.frames import (
     Ping,
     Result,
 )
-from catalog.values.wire import Packed, dumps, unpacked
+from catalog.rpc.request import PUSHES_MAX, Request, Streaming
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol, TypeVar
 
-from catalog.requests import CALLER_ADDRESS, Answerer, Handler, Lookup, Reply, Request
+from catalog.requests.reads import Lookup, Reply
+from catalog.rpc.codec import unpacked
 from catalog.rpc.forward import Route
+from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request
+from catalog.unchecked import replaced
 from catalog.values.model import View
-from catalog.values.unchecked import replaced
-from catalog.values.wire import unpacked
 
 T = TypeVar("T")
 

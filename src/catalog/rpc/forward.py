@@ -19,6 +19,7 @@ from typing import Any, Final, Protocol
 import trio
 
 import quorum
+from catalog.cluster.operator import Peers
 from catalog.errors import (
     Busy,
     CatalogError,
@@ -28,9 +29,11 @@ from catalog.errors import (
     ProtocolError,
     ServersNeeded,
 )
-from catalog.requests import Answerer, Consistency, Datacenter, Datacenters, Handler, Peers, Request
+from catalog.requests.reads import Consistency
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
+from catalog.rpc.request import Answerer, Handler, Request
+from catalog.wan.requests import Datacenter, Datacenters
 from quorumkit.addresses import Address, parse_address
 from quorumkit.backoff import pauses
 

@@ -8,7 +8,7 @@ A connection starts with the four bytes `CAT1` and a `Hello` in each direction; 
 the other's before it continues. Then it sends a `Call` for each request, and a `Cancel` if it no
 longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any order.
 `Partial` results may precede it if the call accepts them. The caller numbers its calls.
-`catalog.requests` and `catalog.values.wire` define the contents of the bodies, which are CBOR.
+`catalog.requests` and `catalog.rpc.codec` define the contents of the bodies, which are CBOR.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Final, TypeAlias, assert_never
 from attrs import define
 
 from catalog.errors import ProtocolError
-from catalog.values.wire import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
+from catalog.rpc.codec import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
@@ -84,7 +84,7 @@ class Result:
 
 @define
 class Partial:
-    """A result of a call that continues; see `catalog.requests.Streaming`."""
+    """A result of a call that continues; see `catalog.rpc.request.Streaming`."""
 
     id: int
     body: bytes

@@ -18,10 +18,12 @@ from typing import Any, Protocol
 
 import trio
 
+from catalog.cluster.operator import Join
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, ProtocolError
-from catalog.requests import CALLER_ADDRESS, REQUESTS, Join, Request, Streaming
+from catalog.requests.table import REQUESTS
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
+from catalog.rpc.codec import Packed, dumps, loads
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
     CALL_BYTES_MAX,
@@ -36,9 +38,9 @@ from catalog.rpc.frames import (
     Ping,
     Result,
 )
+from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
 from catalog.rpc.workers import Workers
-from catalog.values.unchecked import replaced
-from catalog.values.wire import Packed, dumps, loads
+from catalog.unchecked import replaced
 from quorumkit.errors import first_error
 from quorumkit.listeners import plain_host
 

@@ -11,7 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
-from catalog.requests import (
+from catalog.features.acl.requests import Policies, Roles, Tokens
+from catalog.features.history.requests import History, InstancesAt
+from catalog.features.queries.table import chosen
+from catalog.features.queries.values import QueryResult, QueryService
+from catalog.features.services.table import has_meta
+from catalog.requests.reads import (
     AskedQuery,
     AskedSession,
     Checks,
@@ -20,26 +25,18 @@ from catalog.requests import (
     ExplainQuery,
     Get,
     GetNode,
-    History,
-    InstancesAt,
     Items,
     Keys,
     Lookup,
     Nodes,
-    Policies,
     Queries,
     Read,
-    Roles,
     RunQuery,
     Services,
     Sessions,
-    Tokens,
 )
-from catalog.state.queries import chosen
-from catalog.state.services import has_meta
+from catalog.unchecked import replaced
 from catalog.values.model import Instance, KeyValue, NodeCheck, NodeView
-from catalog.values.prepared_queries import QueryResult, QueryService
-from catalog.values.unchecked import replaced
 
 if TYPE_CHECKING:
     from catalog.state.tables import Tables
@@ -206,7 +203,7 @@ def _roles(tables: Tables, read: Roles) -> Found:
 
 
 def _history(tables: Tables, _read: History | InstancesAt) -> Found:
-    """Return only the index: `catalog.server.history` selects what the caller may read."""
+    """Return only the index: `catalog.features.history.server` selects what the caller may read."""
     return (), tables.timeline.index, (("history", ""),)
 
 

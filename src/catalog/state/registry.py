@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import Factory, define
 
+from catalog.cluster.autopilot_config import RulesInForce
 from catalog.errors import ProtocolError
-from catalog.requests import Read
-from catalog.state.history import CHANGES_MAX, History
+from catalog.features.acl.values import AccessCommand
+from catalog.features.history.values import HistoryCommand
+from catalog.requests.reads import Read
+from catalog.rpc.codec import LogCommand, decode
 from catalog.state.reads import Found, Topic, find
-from catalog.state.sharing import Sharing
-from catalog.state.snapshot import Image
 from catalog.state.tables import Tables
-from catalog.state.transactions import outcome, transact
-from catalog.values.access import AccessCommand
-from catalog.values.autopilot import RulesInForce
+from catalog.store.sharing import Sharing
+from catalog.store.snapshot import Image
+from catalog.store.transactions import outcome, transact
+from catalog.unchecked import replaced
 from catalog.values.commands import Acquire, Batch, Operation, Release, Transaction
-from catalog.values.history import HistoryCommand
 from catalog.values.model import Change, Delta, KeyDelta, KeyValue, NodeView, Session, Update, View
 from catalog.values.results import Applied, Reason, Refusal
-from catalog.values.unchecked import replaced
-from catalog.values.wire import LogCommand, decode
+from catalog.watch.history import CHANGES_MAX, History
 
 if TYPE_CHECKING:
     from quorum.core.messages import Entries

@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeVar
 
 from attrs import Factory, define, field
 
-from catalog.values.unchecked import replaced
+from catalog.unchecked import replaced
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")

@@ -12,11 +12,15 @@ from typing import assert_never
 
 from attrs import Factory, define
 
-from catalog.state.access import AccessTable
-from catalog.state.coordinates import CoordinateTable
-from catalog.state.keys import KeyTable
-from catalog.state.locks import Locks
-from catalog.state.queries import QueryTable
+from catalog.cluster.autopilot_config import RulesInForce
+from catalog.features.acl.tables import AccessTable
+from catalog.features.coordinates.table import CoordinateTable
+from catalog.features.history.timeline import Timeline
+from catalog.features.kv.locks import Locks
+from catalog.features.kv.table import KeyTable
+from catalog.features.queries.table import QueryTable
+from catalog.features.services.table import ServiceTable
+from catalog.features.sessions.table import SessionTable
 from catalog.state.refusals import (
     conflict,
     critical_check,
@@ -25,11 +29,7 @@ from catalog.state.refusals import (
     unknown_session,
 )
 from catalog.state.rows import Rows, written
-from catalog.state.services import ServiceTable
-from catalog.state.sessions import SessionTable
-from catalog.state.snapshot import Image
-from catalog.state.timeline import Timeline
-from catalog.values.autopilot import RulesInForce
+from catalog.store.snapshot import Image
 from catalog.values.commands import (
     Acquire,
     CreateSession,

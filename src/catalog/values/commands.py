@@ -1,6 +1,6 @@
 """The commands that change the catalog; `catalog.values.results` has their results.
 
-Each command is one log entry (see `catalog.values.wire`). A command that cannot be carried out gets
+Each command is one log entry (see `catalog.rpc.codec`). A command that cannot be carried out gets
 a refusal as its result and not an exception: all replicas must return the same, and none may stop.
 
 Many commands have a field `cas` (compare and set): the index that the value must have, 0 if it must
@@ -15,8 +15,9 @@ from typing import Any, TypeAlias
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
-from catalog.values.autopilot import Rules
-from catalog.values.limits import (
+from catalog.cluster.autopilot_config import Rules
+from catalog.features.queries.values import PreparedQuery
+from catalog.limits import (
     Validator,
     check_extensions,
     check_flags,
@@ -28,9 +29,8 @@ from catalog.values.limits import (
     check_value,
     clip,
 )
+from catalog.unchecked import replaced
 from catalog.values.model import RAFT, CheckState, Coordinate, Node, Service, Session, Status
-from catalog.values.prepared_queries import PreparedQuery
-from catalog.values.unchecked import replaced
 
 BATCH_COMMANDS_MAX = 128
 """The number of commands in a batch, or steps in a transaction; as in Consul."""
@@ -268,7 +268,7 @@ class SetRules:
 
 
 KeyOperation: TypeAlias = PutKey | DeleteKey
-"""The operations of `catalog.state.keys`."""
+"""The operations of `catalog.features.kv.table`."""
 
 Operation: TypeAlias = (
     RegisterNode

@@ -14,8 +14,8 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.values.checks import GOSSIP_CHECK
-from catalog.values.limits import (
+from catalog.features.services.checks import GOSSIP_CHECK
+from catalog.limits import (
     check_lock_delay,
     check_name,
     check_names,

@@ -1,7 +1,7 @@
 """The values of the catalog: nodes, services, checks, keys, and views of them. All are immutable.
 
 Constructors refuse invalid arguments with an error that names the field. Values that were accepted
-before are read without validation, see `catalog.values.unchecked`.
+before are read without validation, see `catalog.unchecked`.
 
 Durations are in seconds, and indexes are log indexes. An instance is a service together with its
 node and the results of their checks: everything that a consumer needs to choose one.
@@ -18,7 +18,7 @@ from typing import Any, TypeAlias
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
-from catalog.values.checks import (
+from catalog.features.services.checks import (
     GOSSIP_CHECK,
     KEPT_OUTPUT,
     AliasCheck,
@@ -32,8 +32,7 @@ from catalog.values.checks import (
     UdpCheck,
     worst,
 )
-from catalog.values.keys import Behaviour, FencingToken, KeyDelta, KeyValue, Session
-from catalog.values.limits import (
+from catalog.limits import (
     CHECKS_MAX,
     check_address,
     check_extensions,
@@ -50,6 +49,7 @@ from catalog.values.limits import (
     sealed,
     strings,
 )
+from catalog.values.keys import Behaviour, FencingToken, KeyDelta, KeyValue, Session
 
 __all__ = [
     "GOSSIP",

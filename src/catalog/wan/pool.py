@@ -10,12 +10,13 @@ from typing import Final
 import trio
 
 import rumor
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.metadata import MEMBER_HEALTH
 from catalog.errors import ProtocolError, Unavailable
-from catalog.node.members import KnownAgents
-from catalog.node.metadata import MEMBER_HEALTH
-from catalog.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, answers
+from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.names import split
+from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
 
 log = logging.getLogger("catalog")

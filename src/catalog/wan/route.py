@@ -15,14 +15,15 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
+from catalog.cluster.metadata import KnownAgent
 from catalog.config.agent import Address
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
-from catalog.node.metadata import KnownAgent
-from catalog.requests import Datacenter, Datacenters, Request
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import Forwarder, shuffled
+from catalog.rpc.request import Request
 from catalog.wan.names import wan_name
 from catalog.wan.pool import Pool
+from catalog.wan.requests import Datacenter, Datacenters
 from catalog.wan.view import WanMember, WanView
 
 LOOK_SECONDS: Final = 0.5

@@ -13,9 +13,9 @@ from attrs import frozen
 
 import rumor.core.messages
 from catalog.config.agent import Address, format_address
-from catalog.requests import Member, MemberHealth
-from catalog.requests.datacenters import Datacenter, WanServer
+from catalog.requests.agent import Member, MemberHealth
 from catalog.values.model import Coordinate, Role
+from catalog.wan.requests import Datacenter, WanServer
 
 
 @frozen

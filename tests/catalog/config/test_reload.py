@@ -14,8 +14,8 @@ import trio
 import rumor
 from benchmarks.cluster import free_ports
 from catalog import connect
+from catalog.features.services.reconcile import SERVERS
 from catalog.requests.agent import ChangeKeys, JoinOthers, KeyAction, Leave, Reload
-from catalog.server.reconcile import SERVERS
 
 PATIENCE = 40.0
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()

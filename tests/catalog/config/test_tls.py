@@ -16,15 +16,15 @@ import trustme
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
+from catalog.cluster.autopilot_config import Rules
+from catalog.cluster.operator import Peers
+from catalog.cluster.raft_tls import ServersOnly
 from catalog.config.agent import parse_address
 from catalog.errors import ConfigError, StartError
-from catalog.requests.datacenters import Datacenters
-from catalog.requests.operator import Peers
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import MAGIC
-from catalog.server.raft_tls import ServersOnly
-from catalog.values.autopilot import Rules
+from catalog.wan.requests import Datacenters
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.certificates import certificate_names
 

@@ -6,115 +6,118 @@ from math import inf
 
 import pytest
 
-from catalog.errors import ProtocolError
-from catalog.requests import (
-    REQUESTS,
-    Access,
+from catalog.cluster.autopilot_config import Rules, RulesInForce
+from catalog.cluster.operator import (
     Admission,
-    AgentDetails,
-    AgentInfo,
-    AgentToken,
-    AskedQuery,
     AskedRules,
-    AskedSession,
+    Health,
+    HealthReport,
+    Join,
+    OpenSnapshot,
+    Peer,
+    Peers,
+    PeersReport,
+    ReadSnapshot,
+    RemovePeer,
+    RestoreChunk,
+    ServerHealth,
+    SnapshotMark,
+    TransferLeadership,
+    UpdateCoordinate,
+)
+from catalog.errors import ProtocolError
+from catalog.features.acl.requests import (
+    Access,
+    AgentToken,
     Authorize,
     Bootstrap,
     ChangeAccess,
-    ChangeKeys,
-    Checks,
-    Consistency,
-    Coordinates,
-    Datacenter,
-    Datacenters,
+    Policies,
+    Question,
+    ResolveToken,
+    Roles,
+    SetAgentToken,
+    Tokens,
+    Verdict,
+)
+from catalog.features.acl.values import Identity, Policy, ResolvedToken, SetToken, Token
+from catalog.features.acl.values import Role as AccessRole
+from catalog.features.events.requests import Event, EventList, Events, FireEvent
+from catalog.features.history.requests import (
+    History,
+    InstancesAt,
+    LockHolder,
+    LockHolders,
+    Overview,
+    OverviewReport,
+    ReportAgent,
+)
+from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
     Drain,
-    Event,
-    EventList,
-    Events,
-    ExecuteQuery,
-    ExplainQuery,
-    FireEvent,
-    Follow,
-    FollowedNews,
-    FollowKeys,
-    FollowMany,
-    ForceLeave,
-    ForceLeaveWan,
-    Get,
-    GetNode,
-    GossipServices,
-    Health,
-    HealthReport,
     Heartbeat,
-    History,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    InstancesAt,
-    Items,
-    Join,
-    JoinOthers,
-    JoinWan,
-    KeyAction,
-    KeyNews,
-    Keys,
-    KeysReport,
-    Leave,
     LocalCheck,
     LocalChecks,
     LocalService,
     LocalServices,
-    LockHolder,
-    LockHolders,
-    Lookup,
     Maintain,
+    Register,
+    RegisterLocalCheck,
+    Report,
+)
+from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
+from catalog.requests.agent import (
+    AgentDetails,
+    AgentInfo,
+    ChangeKeys,
+    ForceLeave,
+    Info,
+    InspectAgent,
+    InspectCluster,
+    JoinOthers,
+    KeyAction,
+    KeysReport,
+    Leave,
     Member,
     MemberHealth,
     Members,
     Metrics,
+    Reload,
+)
+from catalog.requests.reads import (
+    AskedQuery,
+    AskedSession,
+    Checks,
+    Consistency,
+    Coordinates,
+    ExecuteQuery,
+    ExplainQuery,
+    Follow,
+    FollowedNews,
+    FollowKeys,
+    FollowMany,
+    Get,
+    GetNode,
+    GossipServices,
+    Items,
+    KeyNews,
+    Keys,
+    Lookup,
     News,
     Nodes,
-    OpenSnapshot,
-    Overview,
-    OverviewReport,
-    Peer,
-    Peers,
-    PeersReport,
-    Policies,
     Queries,
-    Question,
-    ReadSnapshot,
-    Register,
-    RegisterLocalCheck,
-    Reload,
-    RemovePeer,
-    RenewSession,
     Reply,
-    Report,
-    ReportAgent,
-    ResolveToken,
-    RestoreChunk,
-    Roles,
     RunQuery,
-    ServerHealth,
     Services,
     Sessions,
-    SetAgentToken,
-    SnapshotMark,
-    Tokens,
-    TransferLeadership,
-    UpdateCoordinate,
-    Verdict,
-    WanServer,
-    Write,
-    request,
 )
-from catalog.values.access import Identity, Policy, ResolvedToken, SetToken, Token
-from catalog.values.access import Role as AccessRole
-from catalog.values.autopilot import Rules, RulesInForce
+from catalog.requests.table import REQUESTS
+from catalog.requests.writes import RenewSession, Write
+from catalog.rpc.codec import dumps, loads
+from catalog.rpc.request import request
 from catalog.values.commands import PutKey
-from catalog.values.history import HistoryEvent, HistoryKind, PastInstance, Problem
 from catalog.values.model import (
     CheckState,
     Coordinate,
@@ -131,9 +134,8 @@ from catalog.values.model import (
     TtlCheck,
     View,
 )
-from catalog.values.prepared_queries import PreparedQuery, QueryResult, QueryService
 from catalog.values.results import Applied, Refusal
-from catalog.values.wire import dumps, loads
+from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 
 UUID = "11111111-2222-3333-4444-555555555555"
 POLICY = Policy(UUID, "ops", '{"operator": "read"}')

@@ -10,25 +10,17 @@ import trio
 import trio.testing
 
 from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
-from catalog.requests import (
-    PUSHES_MAX,
-    FollowedNews,
-    FollowMany,
-    Get,
-    GetNode,
-    Keys,
-    Lookup,
-    Members,
-    Reply,
-)
+from catalog.requests.agent import Members
+from catalog.requests.reads import FollowedNews, FollowMany, Get, GetNode, Keys, Lookup, Reply
 from catalog.rpc import serving
+from catalog.rpc.codec import Packed, dumps, unpacked
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.frames import MAGIC, Call, Cancel, Failure, FrameReader, Hello, Result, encode
+from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
+from catalog.unchecked import replaced
 from catalog.values.model import KeyValue
-from catalog.values.unchecked import replaced
-from catalog.values.wire import Packed, dumps, unpacked
 
 HELLO = encode(Hello(1, "", ""))
 

@@ -4,27 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.requests import (
-    REQUESTS,
-    Answerer,
-    Datacenters,
-    FireEvent,
-    ForceLeaveWan,
-    Get,
-    Heartbeat,
-    Info,
-    Join,
-    JoinWan,
-    Leave,
-    Members,
-    Metrics,
-    Peers,
-    Register,
-    answers,
-    handlers_of,
-)
+from catalog.cluster.operator import Join, Peers
+from catalog.features.events.requests import FireEvent
+from catalog.features.local.requests import Heartbeat, Register
+from catalog.requests.agent import Info, Leave, Members, Metrics
+from catalog.requests.reads import Get
+from catalog.requests.table import REQUESTS
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
+from catalog.rpc.request import Answerer, answers, handlers_of
 from catalog.values.model import Service
+from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 
 
 class Way:

@@ -9,8 +9,10 @@ import pytest
 import trio
 
 import quorum
+from catalog.cluster.operator import Peer, PeersReport, ReadSnapshot
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
-from catalog.requests import Consistency, Get, Peer, PeersReport, ReadSnapshot, Write
+from catalog.requests.reads import Consistency, Get
+from catalog.requests.writes import Write
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.forward import (
     HINT_SECONDS,

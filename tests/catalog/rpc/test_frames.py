@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
-from catalog.requests import Get
+from catalog.requests.reads import Get
+from catalog.rpc.codec import dumps, loads
 from catalog.rpc.frames import (
     CALL,
     FAILURE,
@@ -25,7 +26,6 @@ from catalog.rpc.frames import (
     encode,
 )
 from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
-from catalog.values.wire import dumps, loads
 
 NUMBERS = st.integers(-(2**63), 2**63 - 1)
 FRAMES = st.one_of(

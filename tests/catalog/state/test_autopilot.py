@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from catalog.cluster.autopilot_config import Rules
 from catalog.state.registry import Registry
-from catalog.values.autopilot import Rules
 from catalog.values.commands import SetRules
 from catalog.values.results import Applied, Refusal
 

@@ -10,13 +10,15 @@ import attrs
 import pytest
 
 from catalog.errors import ProtocolError
+from catalog.features.queries import values as prepared_queries
+from catalog.features.services import checks
+from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.state.tables import Tables
-from catalog.values import checks, commands, keys, model, prepared_queries
+from catalog.values import commands, keys, model
 from catalog.values.commands import Batch, Command, Operation, PutKey, SetCheck, Transaction
 from catalog.values.model import Node, Service, Status, TtlCheck
 from catalog.values.results import Refusal
-from catalog.values.wire import encode
 from tests.simulation.registry.extremes import Extremes
 
 NODE = commands.RegisterNode(Node("a", "10.0.0.1"))

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.requests import (
+from catalog.requests.reads import (
     AskedSession,
     Checks,
     Coordinates,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from catalog.errors import ProtocolError
-from catalog.requests import Services
+from catalog.requests.reads import Services
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     Batch,

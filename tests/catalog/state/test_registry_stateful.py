@@ -8,9 +8,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from catalog.client.cache import Cache
 from catalog.errors import ProtocolError
-from catalog.requests import (
+from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.requests.reads import (
     AskedQuery,
     AskedSession,
     Checks,
@@ -24,6 +24,7 @@ from catalog.requests import (
     Services,
     Sessions,
 )
+from catalog.rpc.codec import decode, encode
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     Acquire,
@@ -64,9 +65,8 @@ from catalog.values.model import (
     TtlCheck,
     worst,
 )
-from catalog.values.prepared_queries import PreparedQuery, QueryService
 from catalog.values.results import Applied
-from catalog.values.wire import decode, encode
+from catalog.watch.cache import Cache
 from quorum.core.messages import Entries
 
 NODES = ("n1", "n2")

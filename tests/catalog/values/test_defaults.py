@@ -6,17 +6,12 @@ from typing import Any
 
 import attrs
 
-from catalog.state import snapshot
-from catalog.values import (
-    access,
-    autopilot,
-    checks,
-    commands,
-    keys,
-    model,
-    prepared_queries,
-    results,
-)
+from catalog.cluster import autopilot_config as autopilot
+from catalog.features.acl import values as access
+from catalog.features.queries import values as prepared_queries
+from catalog.features.services import checks
+from catalog.store import snapshot
+from catalog.values import commands, keys, model, results
 
 STORED = (
     access,

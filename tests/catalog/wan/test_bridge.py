@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from catalog.node.metadata import AgentMetadata, KnownAgent
-from catalog.requests import MemberHealth
+from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog.requests.agent import MemberHealth
 from catalog.values.model import Role
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.view import WanMember

@@ -14,10 +14,10 @@ import rumor
 from catalog import Agent, MemberHealth, NoPath, Service, StartError, Unavailable, View, connect
 from catalog.compose import WAN_MEMBERS
 from catalog.errors import NoServers
+from catalog.features.services.reconcile import SERVERS
 from catalog.requests.agent import ChangeKeys, JoinOthers, KeyAction
-from catalog.requests.datacenters import Datacenters, ForceLeaveWan, JoinWan
 from catalog.rpc.connections import open_connections
-from catalog.server.reconcile import SERVERS
+from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from rumor.snapshot import read
 
 LOCAL = rumor.Config.local()

@@ -31,13 +31,13 @@ from attrs import define, field
 
 import quorum
 import rumor
-from catalog.client.subscriptions import Subscription
+from catalog.cluster.autopilot_config import Rules
 from catalog.config.agent import AgentConfig, format_address
-from catalog.values.autopilot import Rules
 from catalog.values.commands import DeregisterCheck, DeregisterService
 from catalog.values.model import Status
+from catalog.watch.subscriptions import Subscription
 from quorum.testing.simulation.linearizability import unexplained
-from tests.catalog.node.comparison import difference
+from tests.catalog.features.local.comparison import difference
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of

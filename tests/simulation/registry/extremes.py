@@ -15,8 +15,8 @@ from typing import Any, TypeVar, Union, get_args, get_origin
 
 import attrs
 
+from catalog.rpc.codec import EncodedCommand, encode
 from catalog.values.commands import Command
-from catalog.values.wire import EncodedCommand, encode
 
 __all__ = ["Extremes", "Impossible"]
 

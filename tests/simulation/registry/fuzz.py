@@ -22,11 +22,12 @@ from attrs import evolve, frozen
 
 import catalog
 from catalog import AgentConfig, CatalogError
+from catalog.cluster.operator import ReadSnapshot, RemovePeer, RestoreChunk
 from catalog.config.access import AccessConfig
-from catalog.requests import Request, SetAgentToken, Write
+from catalog.features.acl.requests import SetAgentToken
 from catalog.requests.agent import ForceLeave, JoinOthers, Leave
-from catalog.requests.base import REQUESTS
-from catalog.requests.operator import ReadSnapshot, RemovePeer, RestoreChunk
+from catalog.requests.writes import Write
+from catalog.rpc.request import REQUESTS, Request
 from catalog.values.commands import Command
 from tests.simulation.registry.extremes import Extremes
 

@@ -22,12 +22,12 @@ import trio
 from attrs import define, field
 
 from catalog.config.agent import Address
-from catalog.requests import Push, Request, Streaming
 from catalog.rpc import connections
 from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
+from catalog.rpc.request import Push, Request, Streaming
 from catalog.rpc.serving import Answer
-from catalog.values.unchecked import replaced
+from catalog.unchecked import replaced
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot

@@ -19,19 +19,19 @@ from attrs import define, field, frozen
 import quorum
 import rumor
 from catalog import agent as shipped
-from catalog.client.api import Catalog
+from catalog.api import Catalog
+from catalog.cluster.bootstrap import Founder, Founding
+from catalog.cluster.data_directory import DataDirectory
+from catalog.cluster.members import KnownAgents
 from catalog.compose import compose
 from catalog.config.agent import Address, AgentConfig
-from catalog.node.anti_entropy import AntiEntropy
-from catalog.node.members import KnownAgents
-from catalog.requests import Request
+from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.rpc.request import Request
 from catalog.rpc.serving import Answer
-from catalog.server.bootstrap import Founder, Founding
-from catalog.server.data_directory import DataDirectory
-from catalog.server.replica import Replica
 from catalog.state.registry import Registry
-from catalog.state.restore import RestorableRegistry
 from catalog.state.tables import Tables
+from catalog.store.replica import Replica
+from catalog.store.restore import RestorableRegistry
 from catalog.values.results import Applied
 from catalog.wan.pool import Pool
 from quorum.core.events import Recovered

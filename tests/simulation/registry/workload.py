@@ -18,13 +18,14 @@ from math import inf
 import trio
 from attrs import define, field
 
-from catalog.client.api import Scoped
-from catalog.client.subscriptions import KeySubscription, Subscription
+from catalog.api import Scoped
 from catalog.errors import CatalogError, Refused, Unavailable
-from catalog.requests import Consistency, Get, Write
-from catalog.values.checks import TtlCheck
+from catalog.features.services.checks import TtlCheck
+from catalog.requests.reads import Consistency, Get
+from catalog.requests.writes import Write
 from catalog.values.commands import CreateSession
 from catalog.values.model import Change, KeyValue, Service, Session, View
+from catalog.watch.subscriptions import KeySubscription, Subscription
 from quorum.testing.simulation.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site

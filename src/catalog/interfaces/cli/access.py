@@ -13,10 +13,7 @@ from uuid import uuid4
 import attrs
 
 import catalog
-from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.exit_status import FAILED, Failure, sentence
-from catalog.interfaces.cli.output import print_json, print_table, say
-from catalog.requests import (
+from catalog.features.acl.requests import (
     Access,
     AgentToken,
     Authorize,
@@ -29,7 +26,7 @@ from catalog.requests import (
     SetAgentToken,
     Tokens,
 )
-from catalog.values.access import (
+from catalog.features.acl.values import (
     ANONYMOUS,
     HIDDEN,
     AccessCommand,
@@ -45,7 +42,10 @@ from catalog.values.access import (
     SetToken,
     Token,
 )
-from catalog.values.unchecked import replaced
+from catalog.interfaces.cli.asking import ask
+from catalog.interfaces.cli.exit_status import FAILED, Failure, sentence
+from catalog.interfaces.cli.output import print_json, print_table, say
+from catalog.unchecked import replaced
 
 __all__ = ["run"]
 

@@ -15,14 +15,14 @@ from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import quorum
 import rumor
+from catalog.cluster.autopilot_config import Rules
 from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
 from catalog.config.agent import RAFT, AgentConfig, parse_address
 from catalog.errors import ConfigError
+from catalog.features.services.checks import Check
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.values.autopilot import Rules
-from catalog.values.checks import Check
 from catalog.values.model import Service, ServiceAddress, Status, Weights
 
 __all__ = ["Settings", "change_rules", "load_services", "load_settings", "parse_settings"]

@@ -12,12 +12,13 @@ from typing import Any, Final
 import trio
 
 import catalog
+from catalog.features.history.requests import History, InstancesAt, Overview
+from catalog.features.history.values import HistoryKind
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.output import print_json, print_table, say, say_coloured, table
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
-from catalog.requests import Consistency, History, InstancesAt, Overview
-from catalog.values.history import HistoryKind
-from catalog.values.limits import CONTROL
+from catalog.limits import CONTROL
+from catalog.requests.reads import Consistency
 
 __all__ = ["run", "screen"]
 

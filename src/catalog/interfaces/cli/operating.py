@@ -9,12 +9,18 @@ import sys
 import attrs
 
 import catalog
+from catalog.cluster.operator import (
+    AskedRules,
+    Peers,
+    RemovePeer,
+    TransferLeadership,
+)
+from catalog.features.events.requests import Events, FireEvent
 from catalog.interfaces.cli import health
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
 from catalog.interfaces.cli.queries import consistency
-from catalog.requests import Write
 from catalog.requests.agent import (
     ChangeKeys,
     ForceLeave,
@@ -24,16 +30,10 @@ from catalog.requests.agent import (
     Metrics,
     Reload,
 )
-from catalog.requests.datacenters import ForceLeaveWan, JoinWan
-from catalog.requests.operator import (
-    AskedRules,
-    Peers,
-    RemovePeer,
-    TransferLeadership,
-)
-from catalog.requests.user_events import Events, FireEvent
+from catalog.requests.writes import Write
 from catalog.snapshots import restore, save, unpack
 from catalog.values.commands import SetRules
+from catalog.wan.requests import ForceLeaveWan, JoinWan
 from quorumkit.durable_files import write_durably
 
 __all__ = ["run"]

@@ -10,9 +10,10 @@ from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.requests import Consistency, Coordinates, Info, Member, MemberHealth
-from catalog.requests.datacenters import Datacenters
+from catalog.requests.agent import Info, Member, MemberHealth
+from catalog.requests.reads import Consistency, Coordinates
 from catalog.values.model import CheckState, Instance, Status
+from catalog.wan.requests import Datacenters
 
 __all__ = ["INSTANCE_HEADER", "consistency", "instance_row", "output_line", "reason", "run"]
 

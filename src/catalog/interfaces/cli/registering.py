@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 
 import catalog
+from catalog.features.local.requests import LocalChecks
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say
-from catalog.requests import LocalChecks
 from catalog.values.model import Check, HttpCheck, Service, TcpCheck, TtlCheck
 
 __all__ = ["run"]

@@ -14,7 +14,7 @@ from catalog.interfaces.cli.interfaces import has_http
 from catalog.interfaces.demo.processes import Child, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, ServerState
 from catalog.interfaces.demo.site import HOST, Site, free_port
-from catalog.requests import AgentInfo, Info
+from catalog.requests.agent import AgentInfo, Info
 from quorumkit.errors import first_error
 
 __all__ = ["AgentProcess", "Cluster"]

@@ -27,7 +27,7 @@ from attrs import define, field
 import catalog
 from catalog.config.agent import Address
 from catalog.interfaces.demo.provider import BODY_BYTES_MAX, count_words
-from catalog.requests import ExecuteQuery
+from catalog.requests.reads import ExecuteQuery
 from catalog.values.model import Instance
 
 __all__ = ["Consumer", "main", "texts"]

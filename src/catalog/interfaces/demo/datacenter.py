@@ -9,6 +9,7 @@ import trio
 from attrs import define, field
 
 import catalog
+from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer
 from catalog.interfaces.demo.processes import Child, Supervisor
@@ -16,10 +17,9 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import Site
 from catalog.interfaces.demo.verify import count_lost
-from catalog.requests import Write
-from catalog.requests.datacenters import Datacenters
+from catalog.requests.writes import Write
 from catalog.values.commands import SetQuery
-from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService
+from catalog.wan.requests import Datacenters
 
 __all__ = ["Datacenter", "start_datacenters"]
 

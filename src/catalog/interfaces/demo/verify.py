@@ -8,7 +8,7 @@ import trio
 
 import catalog
 from catalog import Catalog
-from catalog.requests import Consistency
+from catalog.requests.reads import Consistency
 
 __all__ = ["count_lost"]
 

@@ -33,18 +33,10 @@ from catalog.interfaces.dns.names import (
 from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
-from catalog.requests import (
-    Consistency,
-    Datacenters,
-    ExecuteQuery,
-    GetNode,
-    Lookup,
-    MemberHealth,
-    Members,
-    Nodes,
-    Services,
-)
+from catalog.requests.agent import MemberHealth, Members
+from catalog.requests.reads import Consistency, ExecuteQuery, GetNode, Lookup, Nodes, Services
 from catalog.values.model import Instance, NodeView, Role, Status
+from catalog.wan.requests import Datacenters
 
 __all__ = ["Found", "Resolver"]
 

@@ -46,7 +46,8 @@ from catalog.interfaces.dns.replies import (
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
-from catalog.requests import CALLER_ADDRESS, Members
+from catalog.requests.agent import Members
+from catalog.rpc.request import CALLER_ADDRESS
 from catalog.values.model import Role
 from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host

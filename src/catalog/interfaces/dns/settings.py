@@ -12,7 +12,7 @@ from attrs import Attribute, field, frozen
 
 from catalog.config.agent import parse_address
 from catalog.errors import ConfigError
-from catalog.values.limits import strings
+from catalog.limits import strings
 
 __all__ = ["DnsSettings"]
 

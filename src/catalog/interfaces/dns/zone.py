@@ -19,7 +19,7 @@ from attrs import field, frozen
 from dns.rdatatype import RdataType
 
 from catalog.interfaces.dns.records import Record
-from catalog.values.limits import is_host_name
+from catalog.limits import is_host_name
 
 __all__ = ["Endpoint", "Zone"]
 

@@ -12,10 +12,10 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Final
 
+from catalog.features.acl.values import Identity, Policy, Role, Token
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.to_json import Json
-from catalog.values.access import Identity, Policy, Role, Token
 
 __all__ = [
     "TEMPLATES",

@@ -11,6 +11,8 @@ import uuid
 import trio
 from starlette.responses import Response
 
+from catalog.features.acl.requests import Policies, Roles
+from catalog.features.acl.values import DeletePolicy, DeleteRole, Policy, Role, SetPolicy, SetRole
 from catalog.interfaces.http.acl_json import (
     TEMPLATES,
     identities_of,
@@ -25,8 +27,6 @@ from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
-from catalog.requests import Policies, Roles
-from catalog.values.access import DeletePolicy, DeleteRole, Policy, Role, SetPolicy, SetRole
 
 __all__ = [
     "create_policy",

@@ -9,6 +9,30 @@ from typing import Final, NoReturn
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog.features.acl.requests import (
+    Access,
+    AgentToken,
+    Authorize,
+    Bootstrap,
+    ChangeAccess,
+    Policies,
+    Question,
+    ResolveToken,
+    Roles,
+    SetAgentToken,
+    Tokens,
+)
+from catalog.features.acl.values import (
+    EVERYWHERE,
+    HIDDEN,
+    AccessCommand,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    ResolvedToken,
+    SetToken,
+    Token,
+)
 from catalog.interfaces.http.acl_json import (
     identities_of,
     links_of,
@@ -22,30 +46,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
 from catalog.interfaces.http.responses import empty, read_headers
-from catalog.requests import (
-    Access,
-    AgentToken,
-    Authorize,
-    Bootstrap,
-    ChangeAccess,
-    Policies,
-    Question,
-    ResolveToken,
-    Roles,
-    SetAgentToken,
-    Tokens,
-)
-from catalog.values.access import (
-    EVERYWHERE,
-    HIDDEN,
-    AccessCommand,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
-    ResolvedToken,
-    SetToken,
-    Token,
-)
 from catalog.values.results import Refusal
 
 __all__ = [

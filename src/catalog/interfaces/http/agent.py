@@ -11,15 +11,7 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog.errors import NotRegistered
-from catalog.interfaces.http.bodies import read_fields
-from catalog.interfaces.http.endpoint import Call
-from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.from_json import check_of, service_of
-from catalog.interfaces.http.options import parse_bool
-from catalog.interfaces.http.registry import filter_of
-from catalog.interfaces.http.responses import empty
-from catalog.interfaces.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
-from catalog.requests import (
+from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
     LocalCheck,
@@ -31,7 +23,15 @@ from catalog.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.values.limits import INTERVAL_SECONDS_MIN
+from catalog.interfaces.http.bodies import read_fields
+from catalog.interfaces.http.endpoint import Call
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.from_json import check_of, service_of
+from catalog.interfaces.http.options import parse_bool
+from catalog.interfaces.http.registry import filter_of
+from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
+from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.values.model import Service, Status, worst
 
 __all__ = [

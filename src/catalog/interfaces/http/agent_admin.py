@@ -16,15 +16,12 @@ from catalog.interfaces.http.registry import filter_of
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.status import leader_address
 from catalog.interfaces.http.to_json import CONSUL_VERSION
-from catalog.requests import (
+from catalog.requests.agent import (
     AgentInfo,
-    Datacenters,
     ForceLeave,
-    ForceLeaveWan,
     Info,
     InspectAgent,
     JoinOthers,
-    JoinWan,
     Leave,
     Member,
     MemberHealth,
@@ -33,6 +30,7 @@ from catalog.requests import (
     Reload,
 )
 from catalog.values.model import Role
+from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 
 __all__ = [
     "force_leave",

@@ -23,7 +23,7 @@ from catalog.interfaces.http.to_json import (
     node,
     node_services,
 )
-from catalog.requests import Datacenters, GetNode, Lookup, Nodes, Services
+from catalog.requests.reads import GetNode, Lookup, Nodes, Services
 from catalog.values.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -35,6 +35,7 @@ from catalog.values.commands import (
     Transaction,
 )
 from catalog.values.model import Instance, Node
+from catalog.wan.requests import Datacenters
 
 __all__ = [
     "datacenters",

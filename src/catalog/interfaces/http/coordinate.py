@@ -10,9 +10,10 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import COORDINATE_FIELDS, Json, coordinate
-from catalog.requests import Coordinates, Datacenters, WanServer
+from catalog.requests.reads import Coordinates
 from catalog.values.commands import SetCoordinates
 from catalog.values.model import Coordinate
+from catalog.wan.requests import Datacenters, WanServer
 
 __all__ = ["datacenters", "node", "nodes", "update"]
 

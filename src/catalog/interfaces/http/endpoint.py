@@ -23,7 +23,7 @@ from catalog.interfaces.http.body_stream import BodyStream
 from catalog.interfaces.http.errors import HttpError, http_error_of
 from catalog.interfaces.http.options import Options, parse_bool, parse_number, read_options
 from catalog.interfaces.http.responses import empty, error_response, json_response
-from catalog.requests import Request as CatalogRequest
+from catalog.rpc.request import Request as CatalogRequest
 
 __all__ = ["Call", "Endpoint", "Handler", "Site"]
 

@@ -9,11 +9,11 @@ from uuid import UUID
 import trio
 from starlette.responses import Response
 
+from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.responses import read_headers
-from catalog.requests import Event, EventList, Events, FireEvent
-from catalog.values.limits import INTERVAL_SECONDS_MIN
+from catalog.limits import INTERVAL_SECONDS_MIN
 
 __all__ = ["fire", "listing"]
 

@@ -14,11 +14,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
-from catalog.interfaces.http import field_names
-from catalog.interfaces.http.bodies import Fields
-from catalog.interfaces.http.durations import format_duration
-from catalog.interfaces.http.errors import HttpError
-from catalog.values.checks import (
+from catalog.features.services.checks import (
     AliasCheck,
     Check,
     GrpcCheck,
@@ -29,6 +25,10 @@ from catalog.values.checks import (
     TtlCheck,
     UdpCheck,
 )
+from catalog.interfaces.http import field_names
+from catalog.interfaces.http.bodies import Fields
+from catalog.interfaces.http.durations import format_duration
+from catalog.interfaces.http.errors import HttpError
 from catalog.values.model import RAFT, CheckState, Node, Service, ServiceAddress, Weights
 
 __all__ = [

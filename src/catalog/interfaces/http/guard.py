@@ -22,7 +22,7 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
 from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.requests import CALLER_ADDRESS
+from catalog.rpc.request import CALLER_ADDRESS
 from quorumkit.listeners import plain_host
 
 __all__ = ["Guard"]

@@ -18,7 +18,7 @@ from catalog.interfaces.http.to_json import (
     node_check,
     node_checks,
 )
-from catalog.requests import Checks, GetNode
+from catalog.requests.reads import Checks, GetNode
 from catalog.values.model import Status
 
 __all__ = ["checks", "in_state", "node", "service"]

@@ -11,7 +11,7 @@ from typing import Any
 from starlette.responses import Response
 
 from catalog.interfaces.http.endpoint import Call
-from catalog.requests import InspectCluster
+from catalog.requests.agent import InspectCluster
 
 __all__ = ["host"]
 

@@ -17,7 +17,7 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.to_json import Json
-from catalog.requests import Get, Items
+from catalog.requests.reads import Get, Items
 from catalog.values.commands import DeleteKey, PutKey
 from catalog.values.model import KeyValue
 

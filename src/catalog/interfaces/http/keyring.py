@@ -18,7 +18,7 @@ from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty
-from catalog.requests import ChangeKeys, KeyAction, KeysReport
+from catalog.requests.agent import ChangeKeys, KeyAction, KeysReport
 
 __all__ = ["install", "listing", "remove", "use"]
 

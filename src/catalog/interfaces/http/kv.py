@@ -13,9 +13,9 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty, json_list
 from catalog.interfaces.http.to_json import key_value
-from catalog.requests import Get, Items, Keys
+from catalog.limits import VALUE_BYTES_MAX
+from catalog.requests.reads import Get, Items, Keys
 from catalog.values.commands import Acquire, Command, DeleteKey, PutKey, Release
-from catalog.values.limits import VALUE_BYTES_MAX
 from catalog.values.results import Refusal
 
 __all__ = ["delete", "get", "put"]

@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.requests import InspectAgent
+from catalog.requests.agent import InspectAgent
 
 __all__ = ["monitor"]
 

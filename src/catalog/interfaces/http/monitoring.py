@@ -7,15 +7,16 @@ from typing import Final
 import trio
 from starlette.responses import Response
 
+from catalog.features.history.requests import History, InstancesAt, LockHolders, Overview
+from catalog.features.history.values import HistoryKind
+from catalog.features.services.checks import SEVERITY
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.registry import filter_of, read
 from catalog.interfaces.http.responses import OBJECTS_PER_STEP, json_list
 from catalog.interfaces.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
-from catalog.requests import History, InstancesAt, LockHolders, Lookup, Nodes, Overview
-from catalog.values.checks import SEVERITY
-from catalog.values.history import HistoryKind
-from catalog.values.limits import INTERVAL_SECONDS_MIN
+from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.requests.reads import Lookup, Nodes
 from catalog.values.model import Instance
 
 __all__ = ["history", "instances", "instances_at", "locks", "overview"]

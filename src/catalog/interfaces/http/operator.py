@@ -8,25 +8,24 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog.cluster.autopilot_config import Rules
+from catalog.cluster.operator import (
+    AskedRules,
+    Health,
+    HealthReport,
+    Peers,
+    RemovePeer,
+    ServerHealth,
+    TransferLeadership,
+)
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
-from catalog.requests import (
-    AskedRules,
-    Consistency,
-    Health,
-    HealthReport,
-    InspectCluster,
-    Nodes,
-    Peers,
-    RemovePeer,
-    ServerHealth,
-    TransferLeadership,
-)
-from catalog.values.autopilot import Rules
+from catalog.requests.agent import InspectCluster
+from catalog.requests.reads import Consistency, Nodes
 from catalog.values.commands import SetRules
 from catalog.values.results import Refusal
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -14,9 +15,8 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
-from catalog.requests import AskedQuery, ExecuteQuery, ExplainQuery, Queries
+from catalog.requests.reads import AskedQuery, ExecuteQuery, ExplainQuery, Queries
 from catalog.values.commands import DeleteQuery, SetQuery
-from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService, Template
 from quorumkit.listeners import plain_host
 
 __all__ = ["create", "delete", "execute", "explain", "listing", "one", "replace"]

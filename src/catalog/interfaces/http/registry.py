@@ -18,9 +18,10 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
-from catalog.requests import Consistency, Lookup, Read, Reply, Write
+from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.requests.reads import Consistency, Lookup, Read, Reply
+from catalog.requests.writes import Write
 from catalog.values.commands import Command
-from catalog.values.limits import INTERVAL_SECONDS_MIN
 from catalog.values.results import Applied, Refusal
 
 __all__ = ["apply", "filter_of", "near_of", "read", "respond_list", "write"]

@@ -32,7 +32,7 @@ from catalog.errors import StartError
 from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.interfaces.http.unix_socket import open_unix_listener
-from catalog.requests import CALLER_ADDRESS
+from catalog.rpc.request import CALLER_ADDRESS
 from quorumkit.certificates import Certificates
 from quorumkit.listeners import open_tcp_listeners, plain_host
 

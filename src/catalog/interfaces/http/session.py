@@ -12,7 +12,9 @@ from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
-from catalog.requests import AskedSession, Info, RenewSession, Sessions
+from catalog.requests.agent import Info
+from catalog.requests.reads import AskedSession, Sessions
+from catalog.requests.writes import RenewSession
 from catalog.values.commands import CreateSession, DestroySession
 from catalog.values.model import Behaviour, Session
 

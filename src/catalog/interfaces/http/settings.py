@@ -12,7 +12,7 @@ from attrs.converters import optional
 from attrs.validators import instance_of
 
 from catalog.errors import ConfigError
-from catalog.values.limits import strings
+from catalog.limits import strings
 
 __all__ = ["HttpSettings"]
 

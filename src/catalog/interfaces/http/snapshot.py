@@ -10,11 +10,11 @@ from typing import Final
 from starlette.responses import Response, StreamingResponse
 
 from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
+from catalog.features.acl.requests import Policies
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty, read_headers
-from catalog.requests import Policies
 from catalog.snapshots import GZIP_BITS, index_of, restore, save
 
 __all__ = ["get", "put"]

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from catalog.cluster.operator import Peer, Peers
 from catalog.errors import CatalogError, NoPath
 from catalog.interfaces.http.endpoint import Call
-from catalog.requests import Consistency, Peer, Peers
+from catalog.requests.reads import Consistency
 
 __all__ = ["leader", "leader_address", "peers"]
 

@@ -14,9 +14,10 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from catalog.features.queries.values import PreparedQuery
+from catalog.features.services.checks import Check, Probe
 from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http.durations import format_duration, nanoseconds
-from catalog.values.checks import Check, Probe
 from catalog.values.model import (
     RAFT,
     CheckState,
@@ -29,7 +30,6 @@ from catalog.values.model import (
     Service,
     Session,
 )
-from catalog.values.prepared_queries import PreparedQuery
 
 __all__ = [
     "CATALOG_SERVICE_FIELDS",

@@ -20,7 +20,8 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
-from catalog.requests import Nodes
+from catalog.limits import VALUE_BYTES_MAX
+from catalog.requests.reads import Nodes
 from catalog.values.commands import (
     BATCH_COMMANDS_MAX,
     Acquire,
@@ -45,7 +46,6 @@ from catalog.values.commands import (
     Step,
     Transaction,
 )
-from catalog.values.limits import VALUE_BYTES_MAX
 from catalog.values.model import Instance, KeyValue, NodeCheck
 from catalog.values.results import Applied, Refusal, Value
 

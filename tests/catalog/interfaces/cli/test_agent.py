@@ -16,8 +16,8 @@ import trio
 
 from benchmarks.cluster import free_ports
 from catalog import Agent, AgentConfig, Service, Status, TtlCheck, open_catalog
+from catalog.features.services.reconcile import SERVERS
 from catalog.interfaces.cli import main
-from catalog.server.reconcile import SERVERS
 
 Capture: TypeAlias = pytest.CaptureFixture[str]
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]

@@ -8,12 +8,12 @@ import pytest
 from attrs import evolve
 
 import rumor
+from catalog.cluster.autopilot_config import Rules
 from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
 from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import Settings, load_settings, parse_settings
 from catalog.interfaces.dns.settings import DnsSettings
-from catalog.values.autopilot import Rules
 from catalog.values.model import HttpCheck, Service, TtlCheck
 
 TEXT = """

@@ -13,9 +13,9 @@ import trio
 import trustme
 
 from catalog import Agent, AgentConfig, open_catalog
+from catalog.cluster.autopilot_config import Rules
+from catalog.features.events.requests import Events
 from catalog.interfaces.cli import main
-from catalog.requests.user_events import Events
-from catalog.values.autopilot import Rules
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from catalog import AgentConfig, ConfigError
+from catalog.cluster.operator import HealthReport, ServerHealth
 from catalog.interfaces.cli import local_agent, main
 from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import parse_settings
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.health import problem_of
 from catalog.interfaces.cli.logs import JsonLines
-from catalog.requests import HealthReport, ServerHealth
 
 
 def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):

@@ -18,12 +18,12 @@ import catalog.interfaces.dns.server
 from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
+from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.dns.settings import DnsSettings
-from catalog.requests import Write
+from catalog.requests.writes import Write
 from catalog.values.commands import RegisterNode, SetQuery
 from catalog.values.model import Node, Service, Status, TtlCheck, Weights
-from catalog.values.prepared_queries import PreparedQuery, QueryService
 from quorum import Config
 
 

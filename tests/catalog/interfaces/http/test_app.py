@@ -15,7 +15,8 @@ from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests import MemberHealth, Request
+from catalog.requests.agent import MemberHealth
+from catalog.rpc.request import Request
 
 READS = (
     "agent/checks",

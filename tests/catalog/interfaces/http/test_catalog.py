@@ -7,7 +7,7 @@ from uuid import UUID
 import pytest
 import trio
 
-from catalog.server.reconcile import SERVERS
+from catalog.features.services.reconcile import SERVERS
 
 CATALOG_SERVICE = {
     "ID",

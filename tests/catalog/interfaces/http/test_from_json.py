@@ -6,10 +6,7 @@ import json
 
 import pytest
 
-from catalog.interfaces.http.bodies import Fields
-from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.from_json import check_of, check_state_of, node_of, service_of
-from catalog.values.checks import (
+from catalog.features.services.checks import (
     AliasCheck,
     GrpcCheck,
     HttpCheck,
@@ -19,6 +16,9 @@ from catalog.values.checks import (
     TtlCheck,
     UdpCheck,
 )
+from catalog.interfaces.http.bodies import Fields
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.from_json import check_of, check_state_of, node_of, service_of
 from catalog.values.model import Weights
 
 

@@ -10,7 +10,7 @@ import trio
 from catalog import Service, Status, TtlCheck
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.monitoring import screen
-from catalog.requests import Write
+from catalog.requests.writes import Write
 from catalog.values.commands import Acquire, Batch, CreateSession, SetCheck
 from catalog.values.model import Session
 

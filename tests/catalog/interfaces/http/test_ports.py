@@ -19,7 +19,7 @@ from catalog.interfaces.cli.config_file import parse_settings
 from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.server import serve_http
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.requests import CALLER_ADDRESS
+from catalog.rpc.request import CALLER_ADDRESS
 
 
 async def caller(_request):

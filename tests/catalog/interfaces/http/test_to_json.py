@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from catalog.features.services.checks import HttpCheck
 from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http import to_json
-from catalog.values.checks import HttpCheck
 from catalog.values.model import (
     CheckState,
     Instance,

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from catalog.gossip.view import Published
+from catalog.features.gossip_services.view import Published
+from catalog.rpc.codec import dumps
 from catalog.values.model import CheckState, Service, TtlCheck
-from catalog.values.wire import dumps
 from rumor.core import records as rules
 from rumor.core.events import PublishRequested
 from rumor.core.record_set import RecordSet, record_size

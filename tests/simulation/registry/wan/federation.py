@@ -23,7 +23,8 @@ from attrs import define, evolve
 import rumor
 from catalog.config.agent import AgentConfig, format_address
 from catalog.errors import CatalogError
-from catalog.requests import JoinOthers, JoinWan
+from catalog.requests.agent import JoinOthers
+from catalog.wan.requests import JoinWan
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

@@ -8,12 +8,12 @@ from itertools import count
 import trio
 from attrs import define, field
 
-from catalog.client.api import Catalog
+from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
-from catalog.requests import Write
+from catalog.features.queries.values import Failover, PreparedQuery, QueryService
+from catalog.requests.writes import Write
 from catalog.values.commands import CreateSession, SetQuery
 from catalog.values.model import Session
-from catalog.values.prepared_queries import Failover, PreparedQuery, QueryService
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site

@@ -1,0 +1,448 @@
+"""The methods of the catalog, for agents in this process and in others.
+
+    async with open_catalog(config) as catalog: ...     # an agent in this process
+    async with connect("127.0.0.1:8300") as catalog: ...  # an agent in another
+
+From code that does not use trio: `catalog.aio`, `catalog.blocking`.
+
+Each method sends one request (see `catalog.requests`); `ask` brings it to an agent that can answer
+it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Any, TypeVar
+from uuid import uuid4
+
+import attrs
+
+from catalog.contexts import ContextManagers
+from catalog.errors import Refused
+from catalog.features.events.requests import Event, EventList, Events, FireEvent
+from catalog.features.gossip_services.mixed import MixedTransport
+from catalog.features.local.requests import (
+    Deregister,
+    DeregisterLocalCheck,
+    Drain,
+    Heartbeat,
+    Maintain,
+    Register,
+    RegisterLocalCheck,
+)
+from catalog.features.queries.values import QueryResult
+from catalog.features.services.checks import GOSSIP_CHECK
+from catalog.requests.agent import AgentInfo, Info, Member, Members
+from catalog.requests.reads import (
+    WAIT_SECONDS_MAX,
+    Answer,
+    Consistency,
+    ExecuteQuery,
+    Get,
+    Items,
+    Keys,
+    Lookup,
+    Nodes,
+    Services,
+    Sessions,
+)
+from catalog.requests.writes import RenewSession, Write
+from catalog.rpc.request import Request
+from catalog.unchecked import replaced
+from catalog.values.commands import (
+    Acquire,
+    Command,
+    CreateSession,
+    DeleteKey,
+    DestroySession,
+    PutKey,
+    Release,
+    Step,
+    Transaction,
+)
+from catalog.values.model import (
+    Behaviour,
+    Check,
+    FencingToken,
+    KeyValue,
+    NodeView,
+    Service,
+    Session,
+    Status,
+)
+from catalog.values.results import Applied
+from catalog.watch.multiplexer import Direct, Transport
+
+T = TypeVar("T")
+
+
+class Catalog(ContextManagers):
+    """A service registry and key-value store.
+
+    Methods raise `NoLeader`, `NoServers` or `Busy` when nothing was done and a retry is safe, and
+    `Indeterminate` when a write may or may not have happened; see `catalog.errors`. Indexes are log
+    indexes. Reads see all earlier writes, unless they are `STALE`.
+
+    Context managers for registrations, locks and elections are in `catalog.contexts`.
+    """
+
+    def at(self, datacenter: str) -> Catalog:
+        """Return the catalog of another data centre, with the same methods.
+
+        Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
+        raise `NoPath` if no server there is known or can be reached.
+        """
+        return Scoped(self, datacenter=datacenter)
+
+    def with_token(self, secret: str) -> Catalog:
+        """Return the same catalog for the holder of an access token, see docs/access-control.md."""
+        return Scoped(self, acl_token=secret)
+
+    # Services.
+
+    async def register(self, service: Service, *, keep: bool | None = None) -> int:
+        """Register a service on the agent's node; return the index at which the catalog has it.
+
+        The agent stores the service before it writes to the catalog, and repairs the catalog from
+        then on. So after `Unavailable` or `Indeterminate` the service is registered with the agent,
+        and appears in the catalog as soon as possible. Call `deregister` to prevent that.
+
+        Args:
+            service: the service.
+            keep: true to register the service again after a restart of the agent, which needs a
+                `data_dir`. By default true if the agent runs in another process.
+
+        """
+        return await self.ask(Register(service, keep=self.IS_REMOTE if keep is None else keep))
+
+    async def deregister(self, service_id: str) -> int:
+        """Remove a service; if the catalog cannot be written now, that happens later.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.ask(Deregister(service_id))
+
+    async def drain(self, service_id: str, *, terminating: bool = True) -> int:
+        """Start or stop draining a service: it serves its present clients and gets no new ones.
+
+        Consumers see `Service.terminating`, and the instance is not healthy.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.ask(Drain(service_id, terminating))
+
+    async def maintain(self, service_id: str = "", *, enable: bool = True, reason: str = "") -> int:
+        """Start or end the maintenance of a service, or of the whole node if the ID is empty.
+
+        Consumers see a critical check, whose notes are the reason.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.ask(Maintain(service_id, enable, reason))
+
+    async def register_check(self, check: Check, service_id: str = "") -> int:
+        """Register a check of a service of the agent, or of its node if the ID is empty.
+
+        Raises:
+            NotRegistered: the agent has no such service.
+
+        """
+        return await self.ask(RegisterLocalCheck(check, service_id))
+
+    async def deregister_check(self, check_id: str) -> int:
+        """Remove a check.
+
+        Raises:
+            NotRegistered: the agent has no such check.
+
+        """
+        return await self.ask(DeregisterLocalCheck(check_id))
+
+    async def heartbeat(
+        self, service_id: str, status: Status = Status.PASSING, output: str = ""
+    ) -> None:
+        """Report a status to all TTL checks of a service.
+
+        Raises:
+            NotRegistered: the agent has no such service, or it has no TTL check.
+
+        """
+        await self.ask(Heartbeat(service_id, status, output))
+
+    async def lookup(
+        self,
+        name: str,
+        *,
+        healthy: bool = True,
+        tag: str | None = None,
+        near: str = "",
+        consistency: Consistency = Consistency.DEFAULT,
+        max_age: float | None = None,
+    ) -> Answer:
+        """Return the instances of a service; an unknown service has none.
+
+        Args:
+            name: the name of the service.
+            healthy: true for healthy instances only.
+            tag: return only instances with this tag.
+            near: the name of a node; the nearest instances come first.
+            consistency: the required consistency.
+            max_age: accept a cached result of the agent that was current at most this number of
+                seconds ago; while no server responds, it may be older: see `Answer.age`.
+
+        """
+        reply = await self.ask(
+            Lookup(name, healthy, tag, near=near, consistency=consistency, max_age=max_age)
+        )
+        return Answer(reply.index, name, reply.value.instances, reply.age, reply.cached)
+
+    async def wait_change(
+        self,
+        name: str,
+        after: int,
+        timeout: float = 300.0,  # noqa: ASYNC109 - the server's, as Consul's `wait`
+        *,
+        healthy: bool = True,
+        tag: str | None = None,
+    ) -> Answer:
+        """Return the instances as soon as the service's index is above `after`.
+
+        After `timeout` seconds without a change, return them as they are. A change may concern
+        instances that `healthy` or `tag` leave out.
+        """
+        wait = min(timeout, WAIT_SECONDS_MAX)
+        reply = await self.ask(
+            Lookup(name, healthy, tag, consistency=Consistency.STALE, after=after, wait=wait)
+        )
+        return Answer(reply.index, name, reply.value.instances, reply.age)
+
+    async def services(
+        self, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> dict[str, tuple[str, ...]]:
+        """Return the names of all services, each with the tags of its instances."""
+        return (await self.ask(Services(consistency=consistency))).value
+
+    async def nodes(
+        self, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[NodeView, ...]:
+        """Return all nodes with their health and their instances, sorted by name."""
+        return (await self.ask(Nodes(consistency=consistency))).value
+
+    async def execute_query(
+        self, name: str, *, near: str = "", consistency: Consistency = Consistency.DEFAULT
+    ) -> QueryResult | None:
+        """Return the result of a prepared query, or `None` if there is no such query.
+
+        `near` is the name of a node, and replaces the setting of the query.
+        """
+        return (await self.ask(ExecuteQuery(name, near=near, consistency=consistency))).value
+
+    # Keys.
+
+    async def get(
+        self, key: str, *, consistency: Consistency = Consistency.DEFAULT
+    ) -> KeyValue | None:
+        """Return a key with its value, or `None` if there is no such key."""
+        return (await self.ask(Get(key, consistency=consistency))).value
+
+    async def keys(
+        self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[str, ...]:
+        """Return the keys that start with `prefix`, sorted."""
+        return (await self.ask(Keys(prefix, consistency=consistency))).value
+
+    async def put(self, key: str, value: bytes, *, flags: int = 0, cas: int | None = None) -> int:
+        """Write a key; return the index of the entry.
+
+        Args:
+            key: its name.
+            value: at most 512 KiB.
+            flags: a number for the application's own use.
+            cas: write only if the key's `modify_index` is this; 0: only if it does not exist.
+
+        Raises:
+            Refused: the comparison failed; the key is unchanged.
+
+        """
+        return (await self._apply(PutKey(key, value, flags=flags, cas=cas))).index
+
+    async def delete(self, key: str, *, cas: int | None = None, recurse: bool = False) -> int:
+        """Delete a key, or with `recurse` all keys that start with it; return the entry's index.
+
+        Raises:
+            Refused: the comparison with `cas` failed; nothing was deleted.
+
+        """
+        return (await self._apply(DeleteKey(key, cas=cas, recurse=recurse))).index
+
+    async def items(
+        self, prefix: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[KeyValue, ...]:
+        """Return the keys that start with `prefix`, with their values, sorted by key."""
+        return (await self.ask(Items(prefix, consistency=consistency))).value
+
+    async def transact(self, steps: Iterable[Step]) -> Applied:
+        """Carry out all of these steps, in order, or none of them.
+
+        The result has a part for each step, with the values that it read or wrote. A transaction
+        that only reads needs no log entry.
+
+        Raises:
+            Refused: a step failed, and nothing changed. `applied.parts` has the result of each.
+
+        """
+        return await self._apply(Transaction(tuple(steps)))
+
+    # Sessions and locks.
+
+    async def create_session(
+        self,
+        node: str,
+        *,
+        name: str = "",
+        ttl: float | None = None,
+        behaviour: Behaviour = Behaviour.RELEASE,
+        lock_delay: float = 15.0,
+        checks: Iterable[str] = (GOSSIP_CHECK,),
+    ) -> str:
+        """Create a session on a node; return its ID.
+
+        Args:
+            node: the session ends with this node.
+            name: shown to users.
+            ttl: seconds in which the session must be renewed; `None`: it needs no renewal.
+            behaviour: what happens to the session's keys when it ends.
+            lock_delay: seconds for which no session can acquire these keys after that.
+            checks: IDs of checks of the node or its services; the session ends when one of them
+                becomes critical.
+
+        Raises:
+            Refused: the node or a check is unknown, or a check is critical.
+
+        """
+        session = Session(
+            str(uuid4()),
+            node,
+            name=name,
+            ttl=ttl,
+            behaviour=behaviour,
+            lock_delay=lock_delay,
+            node_checks=tuple(checks),
+        )
+        await self._apply(CreateSession(session))
+        return session.id
+
+    async def renew_session(self, session: str) -> bool:
+        """Renew a session for another TTL; return false if it has ended, and with it its locks."""
+        return await self.ask(RenewSession(session)) is not None
+
+    async def destroy_session(self, session: str) -> int:
+        """End a session and release its keys; an unknown session is not an error."""
+        return (await self._apply(DestroySession(session))).index
+
+    async def sessions(
+        self, node: str = "", *, consistency: Consistency = Consistency.DEFAULT
+    ) -> tuple[Session, ...]:
+        """Return all sessions, or those of a node, sorted by ID."""
+        return (await self.ask(Sessions(node, consistency=consistency))).value
+
+    async def acquire(
+        self, key: str, session: str, value: bytes = b"", *, flags: int = 0
+    ) -> FencingToken:
+        """Write a key and hold it; return the fencing token.
+
+        The protected resource must refuse a lower `lock_index` than the highest that it has seen,
+        because a lock alone does not stop a holder that was paused.
+
+        Raises:
+            Refused: another session holds it (`LOCKED`), one that held it ended a moment ago
+                (`LOCK_DELAYED`), or this session has ended (`UNKNOWN_SESSION`).
+
+        """
+        applied = await self._apply(Acquire(key, value, session, flags=flags))
+        (entry,) = applied.values
+        assert isinstance(entry, KeyValue), "acquiring makes a key"
+        return entry.token
+
+    async def release(self, key: str, session: str, value: bytes = b"", *, flags: int = 0) -> int:
+        """Write a key that the session holds, and release it; return the entry's index.
+
+        Raises:
+            Refused: the session does not hold the key.
+
+        """
+        return (await self._apply(Release(key, value, session, flags=flags))).index
+
+    # Agents.
+
+    async def members(self) -> tuple[Member, ...]:
+        """Return all agents that this one knows by gossip, including itself, sorted by name."""
+        return await self.ask(Members())
+
+    async def info(self) -> dict[str, Any]:
+        """Return a summary of the agent: the fields of `AgentInfo`, as JSON values."""
+        info: AgentInfo = await self.ask(Info())
+        fields = attrs.asdict(info, recurse=False)
+        return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
+
+    # Events.
+
+    async def fire_event(
+        self, name: str, payload: bytes = b"", *, node: str = "", service: str = "", tag: str = ""
+    ) -> Event:
+        """Send an event to all agents by gossip, or only to those that match the patterns.
+
+        Args:
+            name: the name of the event.
+            payload: its content; with name and patterns about 500 bytes at most.
+            node: a regular expression that matches a part of the agent's name.
+            service: a regular expression that matches a part of a service's name, ...
+            tag: ... and one that matches a part of one of this service's tags.
+
+        """
+        return await self.ask(FireEvent(name, payload, node, service, tag))
+
+    async def events(self, name: str = "") -> tuple[Event, ...]:
+        """Return the latest events that the agent received, oldest first."""
+        found: EventList = await self.ask(Events(name))
+        return found.events
+
+    async def _apply(self, command: Command) -> Applied:
+        applied: Applied = await self.ask(Write(command))
+        if not applied.ok:
+            raise Refused(applied)
+        return applied
+
+
+class Scoped(Catalog):
+    """A catalog that adds a data centre or a token to each request.
+
+    Its subscriptions are not multiplexed.
+    """
+
+    def __init__(self, here: Catalog, **fields: str) -> None:
+        Request(**fields)  # raises an error for invalid names
+        self._here = here
+        self._fields = fields
+        self.IS_REMOTE = here.IS_REMOTE
+        self._nursery = here._nursery  # noqa: SLF001 - a catalog's own
+        self._random = here._random  # noqa: SLF001
+
+    async def ask(self, request: Request[T]) -> T:
+        """See `Catalog.ask`."""
+        answer: T = await self._here.ask(replaced(request, **self._fields))
+        return answer
+
+    async def _wait_restart(self) -> None:
+        await self._here._wait_restart()  # noqa: SLF001
+
+    @cached_property
+    def _transport(self) -> Transport:
+        return MixedTransport(Direct(self.ask), self.ask, self._nursery)

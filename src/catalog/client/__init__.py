@@ -1,1 +1,0 @@
-"""The registry's API for applications: requests, subscriptions, locks and elections."""

@@ -1,0 +1,1 @@
+"""Cluster formation and repair: members, bootstrap, autopilot and gossip keys."""

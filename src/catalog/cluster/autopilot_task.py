@@ -1,0 +1,350 @@
+"""The autopilot: it measures all servers, decides, and changes the Raft configuration.
+
+`catalog.cluster.autopilot` has the rules. They are applied while this server leads: at intervals,
+when it becomes leader, and when gossip changes. Requests of operators use the same lock, so that
+two changes never overlap.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from math import isinf
+
+import trio
+from attrs import Factory, define
+
+import quorum
+from catalog.cluster.autopilot import VOTERS_MAX, Record, Seen, Standing, Vital, decide, without
+from catalog.cluster.autopilot_config import Rules, RulesInForce
+from catalog.cluster.bootstrap import Founding
+from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.operator import (
+    Admission,
+    AskedRules,
+    Health,
+    HealthReport,
+    Join,
+    Peer,
+    Peers,
+    PeersReport,
+    RemovePeer,
+    ServerHealth,
+    TransferLeadership,
+)
+from catalog.config.agent import format_address
+from catalog.errors import CatalogError, Unavailable
+from catalog.requests.agent import MemberHealth
+from catalog.requests.reads import Consistency
+from catalog.rpc.request import answers
+from catalog.store.replica import Replica
+from quorum import Members
+
+log = logging.getLogger("catalog")
+
+CHANGE_SECONDS_MAX = 10.0
+"""Limit for a change of the configuration; after it the outcome is reported as unknown."""
+TRANSFER_SECONDS_MAX = 5.0
+
+
+@define(eq=False)
+class Autopilot:
+    """Adapts the Raft configuration to the servers of the cluster."""
+
+    _replica: Replica
+    _agents: KnownAgents
+    _founding: Founding
+    _rules: Rules
+    _datacenter: str
+    _server: quorum.Server = Factory(lambda self: self._replica.server, takes_self=True)
+    _record: Record = Factory(Record)
+    _term: int = 0
+    _begun: float = Factory(trio.current_time)
+    _changing: trio.Lock = Factory(trio.Lock)
+
+    async def run(self) -> None:
+        """Apply the rules until cancelled."""
+        await repeat_while_leading(
+            self._server, self._converge, wait_change=self._agents.wait_change
+        )
+
+    # Requests.
+
+    @answers(Join)
+    async def admit(self, request: Join) -> Admission:
+        """Admit a server as a learner.
+
+        Raises:
+            Unavailable: a voter has its name.
+
+        """
+        check_leader(self._server)
+        name, digest = request.name, self._founding.digest
+        if request.digest != digest:
+            raise ValueError(f"{name} asks for cluster {request.digest}, this is {digest}")
+        async with self._changing:
+            members = self._members
+            if members.is_voter(name):
+                raise Unavailable(
+                    f"a voter is called {name!r}; if its disk is lost it is removed as soon as a "
+                    f"majority of the others is healthy, and {name} is admitted then"
+                )
+            if name in members.learners:  # it joined before, and has lost its log
+                await self._change(without(members, name))
+            members = self._members
+            log.info("%s admits %s as a learner", self._server.id, name)
+            await self._change(Members(voters=members.voters, learners=(*members.learners, name)))
+        return Admission(digest, self._founding.size)
+
+    @answers(RemovePeer)
+    async def remove(self, request: RemovePeer) -> int:
+        """Remove a server; return the index of the new configuration."""
+        check_leader(self._server)
+        name = request.name
+        async with self._changing:
+            members = self._members
+            if name not in members.everyone:
+                raise ValueError(
+                    f"no server in Raft's configuration is called {name!r}; there are: "
+                    f"{', '.join(members.everyone)}"
+                )
+            rest = without(members, name)
+            if not rest.voters:
+                raise ValueError(f"{name} is the only voter: a cluster has at least one")
+            log.warning("%s removes %s at the request of an operator", self._server.id, name)
+            return await self._change(rest)
+
+    @answers(TransferLeadership)
+    async def transfer(self, request: TransferLeadership) -> str:
+        """Transfer leadership to another voter; return its name."""
+        check_leader(self._server)
+        successor = self.successor() if request.to is None else request.to
+        if successor is None:
+            raise Unavailable("no other voter is alive that could lead; leadership stays")
+        if successor not in self._members.voters:
+            raise ValueError(
+                f"{successor!r} is not a voter; there are: {', '.join(self._members.voters)}"
+            )
+        try:
+            with trio.fail_after(TRANSFER_SECONDS_MAX):
+                await self._server.transfer_leadership(successor)
+        except (quorum.ChangeRefused, trio.TooSlowError) as error:
+            raise Unavailable(f"leadership was not handed to {successor}: {error}") from error
+        return successor
+
+    async def hand_over(self) -> None:
+        """Transfer leadership if this server leads and another voter can take over."""
+        if self._server.is_leader and self.successor():
+            try:
+                await self.transfer(TransferLeadership())
+            except (quorum.QuorumError, CatalogError) as error:
+                log.info("%s could not transfer leadership: %s", self._server.id, error)
+
+    def successor(self) -> str | None:
+        """Return the live voter with the longest log, which should lead next."""
+        statistics = self._server.statistics()
+        voters = statistics.members.voters
+        candidates = [
+            (index, name)
+            for name, index in statistics.match
+            if name in voters and name in self._agents.servers
+        ]
+        return max(candidates)[1] if candidates else None
+
+    @property
+    def rules(self) -> RulesInForce:
+        """The rules in the catalog, or else those of this agent's settings."""
+        return self._replica.registry.rules() or RulesInForce(self._rules)
+
+    @answers(AskedRules)
+    async def read_rules(self, _request: AskedRules) -> RulesInForce:
+        """Return the rules in force."""
+        await self._replica.barrier()
+        return self.rules
+
+    @answers(Peers)
+    async def peers(self, request: Peers) -> PeersReport:
+        """Return the Raft configuration."""
+        if request.consistency is not Consistency.STALE:
+            await self._replica.barrier()
+        statistics = self._server.statistics()
+        members = statistics.members
+        peers = tuple(
+            Peer(name, self._address(name), members.is_voter(name), name == statistics.leader)
+            for name in members.everyone
+        )
+        return PeersReport(statistics.members_index, peers)
+
+    @answers(Health)
+    async def health(self, request: Health) -> HealthReport:
+        """Return the health of all servers, as the leader sees it; see `Health` for stale ones."""
+        leads = self._server.is_leader
+        if request.consistency is not Consistency.STALE:
+            check_leader(self._server)
+        self._note()
+        now, statistics = trio.current_time(), self._server.statistics()
+        members, record = statistics.members, self._record
+        match = {**dict(statistics.match), self._server.id: statistics.last_index}
+        servers = []
+        for name, vital in self._vitals().items():
+            if name not in members.everyone and not self._is_alive(name):
+                continue  # it was removed
+            since = record.since(name)
+            servers.append(
+                ServerHealth(
+                    name=name,
+                    address=self._address(name),
+                    standing=vital.standing.value,
+                    leader=name == statistics.leader,
+                    voter=members.is_voter(name),
+                    learner=name in members.learners,
+                    healthy=record.healthy(name) if leads else not self._absence(name),
+                    stable=0.0 if since is None or not leads else now - since,
+                    contact=vital.contact,
+                    last_index=match.get(name),
+                    term=statistics.term if match.get(name) else None,
+                )
+            )
+        voters = [one for one in servers if one.voter]
+        majority = len(voters) // 2 + 1
+        wanted = max(self._founding.size, self.rules.rules.voters_min, len(members.everyone))
+        conflicting = self._agents.cluster.conflicting
+        return HealthReport(
+            healthy=not conflicting
+            and all(one.healthy for one in servers if one.name in members.everyone),
+            failure_tolerance=sum(one.healthy for one in voters) - majority,
+            tolerance_expected=(min(wanted, VOTERS_MAX) - 1) // 2,
+            servers=tuple(servers),
+            conflicting=conflicting,
+        )
+
+    def outage(self) -> str:
+        """Describe why there is no leader: for how long, who votes, and why some cannot."""
+        age = self._replica.age
+        uptime = trio.current_time() - self._begun
+        since = f" since this one started {uptime:.0f} s ago" if isinf(age) else f" for {age:.0f} s"
+        voters = self._members.voters
+        missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
+        return (
+            f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
+            f"{', '.join(missing) or 'all of them respond, so they should elect one soon'}"
+        )
+
+    def _absence(self, name: str) -> str:
+        """Return why a voter cannot vote, as gossip shows it; empty: it can."""
+        standing = Standing.ALIVE if name == self._server.id else self._standing(name)
+        match standing:
+            case Standing.ALIVE:  # Raft notices a failure some seconds before gossip does
+                return "does not respond" if name in self._server.statistics().silent else ""
+            case Standing.LEFT:
+                return "has left"
+            case _:
+                return "has lost its data" if self._is_alive(name) else "does not respond"
+
+    # Measuring and deciding.
+
+    async def _converge(self) -> float:
+        """Make one change after the other until no more is needed; return when to look again."""
+        while self._server.is_leader:
+            self._note()
+            async with self._changing:
+                decision = decide(
+                    self._members,
+                    self._seen(),
+                    self.rules.rules,
+                    leader=self._server.id,
+                    size=self._founding.size,
+                )
+                if decision is None:
+                    break
+                members, why = decision
+                removes = set(self._members.everyone) - set(members.everyone)
+                lost = any(self._standing(name) is Standing.LOST for name in removes)
+                log.log(logging.WARNING if lost else logging.INFO, "autopilot: %s", why)
+                await self._change(members)
+        return self.rules.rules.interval
+
+    def _note(self) -> None:
+        if self._server.term != self._term:  # a new leader measures again
+            self._term = self._server.term
+            self._record = Record()
+        self._record.note(self._vitals(), self.rules.rules, now=trio.current_time())
+
+    def _vitals(self) -> dict[str, Vital]:
+        """Measure the servers of this data centre and of the configuration, by name."""
+        statistics = self._server.statistics()
+        now = trio.current_time()
+        contacts, match = dict(statistics.contacts), dict(statistics.match)
+        vitals = {}
+        for name in sorted({*statistics.members.everyone, *self._servers}):
+            if name == self._server.id:
+                vitals[name] = Vital(Standing.ALIVE, 0.0, 0)
+                continue
+            contact = contacts.get(name)
+            vitals[name] = Vital(
+                self._standing(name),
+                # Until the first answer this is the time at which the leader began to send.
+                None if contact is None or not match.get(name) else now - contact,
+                statistics.last_index - match[name] if name in match else None,
+            )
+        return vitals
+
+    def _seen(self) -> dict[str, Seen]:
+        now, record = trio.current_time(), self._record
+        return {
+            name: Seen(
+                vital.standing,
+                healthy=record.healthy(name),
+                stable=record.stable(name, now=now),
+                replaced=vital.standing is Standing.LOST and self._is_alive(name),
+            )
+            for name, vital in self._vitals().items()
+        }
+
+    @property
+    def _servers(self) -> Mapping[str, KnownAgent]:
+        """The servers of this data centre, including failed ones."""
+        return {
+            name: known
+            for name, known in self._agents.known.items()
+            if known.server and known.metadata.datacenter == self._datacenter
+        }
+
+    def _standing(self, name: str) -> Standing:
+        known = self._servers.get(name)
+        if known is None:
+            old = trio.current_time() - self._begun >= GRACE_SECONDS
+            return Standing.LOST if old else Standing.UNKNOWN
+        if known.health is MemberHealth.LEFT:
+            return Standing.LEFT
+        ours = known.metadata.agreed and known.metadata.digest == self._founding.digest
+        return Standing.ALIVE if known.alive and ours else Standing.LOST
+
+    def _is_alive(self, name: str) -> bool:
+        return name in self._servers and self._servers[name].alive
+
+    def _address(self, name: str) -> str:
+        known = self._agents.known.get(name)
+        return "" if known is None else format_address(known.address)
+
+    # Changing the configuration.
+
+    @property
+    def _members(self) -> Members:
+        return self._server.statistics().members
+
+    async def _change(self, members: Members) -> int:
+        """Change the configuration; return the index of the new one."""
+        expected = self._server.statistics().members_index
+        try:
+            with trio.fail_after(CHANGE_SECONDS_MAX):
+                return await self._server.change_members(members, expected=expected)
+        except quorum.ChangeRefused as error:
+            raise Unavailable(f"the servers were not changed: {error}; try again") from error
+        except trio.TooSlowError:
+            raise quorum.Indeterminate(
+                f"the change of servers was not confirmed within {CHANGE_SECONDS_MAX:g} s; it may "
+                f"still take effect: list the peers before a retry"
+            ) from None

@@ -1,0 +1,145 @@
+"""The task that bootstraps a cluster with other servers, or joins an existing one.
+
+`catalog.cluster.bootstrap` decides the steps. Here each step is first made durable, and then
+published by gossip.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import cycle
+from math import inf
+from typing import Final
+
+import trio
+from attrs import Factory, define, evolve
+
+import rumor
+from catalog.cluster.bootstrap import Founding, Pending, advance
+from catalog.cluster.data_directory import DataDirectory, metadata_of
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.operator import Join, Peers
+from catalog.config.agent import AgentConfig, format_address
+from catalog.errors import CatalogError
+from catalog.rpc.connections import Connections
+from quorum.net.link import Link
+
+log = logging.getLogger("catalog")
+
+JOIN_SECONDS: Final = 2.0
+"""Pause between two attempts to join."""
+JOIN_SECONDS_MAX: Final = 15.0
+"""Limit for one server's answer: it may have to wait for a leader first."""
+LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
+"""Pause between two requests for the Raft configuration, and the limit for an answer."""
+LOGGED_MAX: Final = 8
+"""The number of recent messages that are not logged again."""
+
+
+@define(eq=False)
+class Bootstrap:
+    """Bootstraps a cluster or joins one."""
+
+    _config: AgentConfig
+    _home: DataDirectory
+    _gossip: rumor.Agent
+    _agents: KnownAgents
+    _connections: Connections
+    _refusal: str = ""
+    """The reason why the last request to join failed."""
+    _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
+
+    async def run(self, waiting: Callable[[str], None]) -> Founding:
+        """Return once the server can take part in Raft; call `waiting` with what it waits for."""
+        while (waits := await self._advance()) is not None:
+            self._log(waits.text, logging.ERROR if waits.problem else logging.INFO)
+            waiting((waits.servers and self._refusal) or waits.text)
+            if await self._join(waits.servers, waiting):
+                continue
+            with trio.move_on_after(JOIN_SECONDS if waits.servers else inf):
+                await self._agents.wait_change()
+        return self._home.founding
+
+    async def _advance(self) -> Pending | None:
+        """Take the steps that are possible now; return what to wait for then."""
+        config, home = self._config, self._home
+        while True:
+            servers = [
+                known
+                for known in self._agents.known.values()
+                if known.server and known.metadata.datacenter == config.datacenter
+            ]
+            founding, waits = advance(home.founding, config.bootstrap_expect, servers)
+            if founding == home.founding:
+                return waits
+            await self._save(founding)
+            log.info(
+                "%s: founders %s %s",
+                config.name,
+                ", ".join(founder.name for founder in founding.founders),
+                "have agreed" if founding.agreed else "are chosen",
+            )
+
+    async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
+        """Ask these servers, one after the other, to be admitted; return whether one did."""
+        for name in servers:
+            known = self._agents.known.get(name)
+            if known is None:
+                continue
+            request = Join(self._config.name, known.metadata.digest)
+            try:
+                admission = await self._connections.call(
+                    known.address, request, patience=JOIN_SECONDS_MAX
+                )
+            except (CatalogError, ValueError) as error:
+                text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
+                self._log(text, logging.INFO)
+                waiting(text)
+            else:
+                await self._save(evolve(self._home.founding, admission=admission, agreed=True))
+                log.info("%s: admitted by %s", self._config.name, name)
+                return True
+        return False
+
+    async def _save(self, founding: Founding) -> None:
+        await self._home.remember(founding)
+        await self._gossip.set_meta(metadata_of(self._config, self._home).to_meta())
+
+    def _log(self, text: str, level: int) -> None:
+        if text not in self._logged:
+            self._logged.append(text)
+            log.log(level, "%s", text)
+
+
+async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, links: Link) -> None:
+    """Tell the Raft links of server `name` the others' addresses, and save them for a restart."""
+    while True:
+        others = {
+            other: format_address(address)
+            for other, address in agents.servers.items()
+            if other != name
+        }
+        for other, address in others.items():
+            links.learn(other, address)
+        seeds = tuple(sorted(others.values()))
+        if seeds and seeds != home.founding.seeds:
+            await home.remember(evolve(home.founding, seeds=seeds))
+            continue  # there may have been changes meanwhile
+        await agents.wait_change()
+
+
+async def wait_removed(name: str, agents: KnownAgents, connections: Connections) -> None:
+    """Wait until the others have removed server `name` from the Raft configuration.
+
+    Until then its vote may be needed. The last server is never removed.
+    """
+    others = [address for other, address in agents.servers.items() if other != name]
+    for address in cycle(others):  # the removed server itself may never learn of it
+        with suppress(CatalogError):
+            report = await connections.call(address, Peers(), patience=LOOK_SECONDS_MAX)
+            if name not in [peer.name for peer in report.peers]:
+                return
+        await trio.sleep(LOOK_SECONDS)

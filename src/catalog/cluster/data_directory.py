@@ -1,0 +1,139 @@
+"""The data directory of an agent, and what a server saves about its cluster.
+
+    data_dir/
+    ├── lock             held while an agent uses the directory
+    ├── bootstrap.json   see `catalog.cluster.bootstrap`
+    ├── keyring.json     see `catalog.cluster.keyring`
+    ├── members-wan      see `catalog.compose`
+    ├── node-id          see `catalog.config.node_id`
+    ├── raft-cluster     see `catalog.cluster.raft_cluster`
+    ├── registrations    see `catalog.features.local.persistence`
+    └── raft/            see `quorum.storage`
+
+The progress of the bootstrap is on the disk before others learn of it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import trio
+from attrs import define
+
+from catalog.cluster.bootstrap import Founder, Founding
+from catalog.cluster.metadata import AgentMetadata
+from catalog.config.agent import AgentConfig
+from catalog.config.saved_files import read_saved
+from catalog.errors import StartError
+from catalog.values.model import Role
+from quorum import Members, MemoryStorage, Storage
+from quorum.storage.journal_storage import JournalStorage
+from quorumkit.durable_files import write_durably
+
+RECORD = "bootstrap.json"
+
+
+@define
+class DataDirectory:
+    """The disk of a server; without a directory everything is lost when it stops."""
+
+    directory: Path | None
+    founding: Founding
+
+    async def remember(self, founding: Founding) -> None:
+        """Save the progress of the bootstrap; it is durable when this returns."""
+        if self.directory is not None:
+            await trio.to_thread.run_sync(
+                write_durably, self.directory / RECORD, founding.to_bytes()
+            )
+        self.founding = founding
+
+    def open_storage(self) -> Storage:
+        """Open the storage of Raft; only after the bootstrap."""
+        founding = self.founding
+        # A server that was admitted starts with an empty log, and receives the members with it.
+        members = Members(voters=[founder.name for founder in founding.founders])
+        if self.directory is None:
+            return MemoryStorage(members=members)
+        return JournalStorage(
+            self.directory / "raft",
+            node=founding.me.name,
+            cluster=founding.cluster_id,
+            members=members,
+        )
+
+
+@asynccontextmanager
+async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirectory]:
+    """Lock and read a server's directory; unlock it when the block ends.
+
+    Raises:
+        StartError: the directory cannot be used, or belongs to another server.
+
+    """
+    blank = Founding(Founder(config.name, secrets.token_hex(8)), config.cluster)
+    directory = config.data_dir
+    if directory is None or not config.server:
+        yield DataDirectory(None, blank)
+        return
+    try:
+        directory.mkdir(parents=True, exist_ok=True)
+        lock = (directory / "lock").open("ab")
+    except OSError as error:
+        raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
+    with lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            raise StartError(
+                f"data_dir {directory} is in use by another agent; stop it, or use another one"
+            ) from error
+        founding = _read(directory, config)
+        fresh = founding is None or not founding.digest
+        if fresh and not config.bootstrap_expect and not config.join:
+            raise StartError(
+                f"data_dir {directory} has no data: say in bootstrap_expect how many servers found "
+                f"the cluster, 1, 3 or 5, or in join where the one is that this server is to join"
+            )
+        home = DataDirectory(directory, blank if founding is None else founding)
+        if founding is None:
+            await home.remember(blank)
+        yield home
+
+
+def metadata_of(config: AgentConfig, home: DataDirectory) -> AgentMetadata:
+    """Return the metadata that an agent publishes by gossip."""
+    if not config.server:
+        return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
+    founding = home.founding
+    return AgentMetadata(
+        Role.SERVER,
+        config.datacenter,
+        config.meta,
+        expect=config.bootstrap_expect,
+        nonce=founding.me.nonce,
+        digest=founding.digest,
+        agreed=founding.agreed,
+        wan=config.advertise_wan or "",
+        node_id=config.node_id,
+    )
+
+
+def _read(directory: Path, config: AgentConfig) -> Founding | None:
+    remedy = "nothing was touched: restore it, or start with an empty directory under a new name"
+    founding = read_saved(directory / RECORD, Founding.from_bytes, remedy)
+    if founding is None:
+        if (directory / "raft").exists():
+            raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {remedy}")
+        return None
+    if (founding.me.name, founding.cluster) != (config.name, config.cluster):
+        raise StartError(
+            f"data_dir {directory} belongs to server {founding.me.name!r} of cluster "
+            f"{founding.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
+            f"touched: correct the name, or use another directory"
+        )
+    return founding

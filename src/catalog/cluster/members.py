@@ -1,0 +1,102 @@
+"""The agents that this one knows: the members of the gossip pool with their metadata.
+
+They are decoded once for each change, because every request uses them. Members with invalid
+metadata are ignored and logged.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from types import MappingProxyType
+
+import trio
+
+import rumor
+from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
+from catalog.cluster.raft_cluster import RaftCluster
+from catalog.config.agent import Address
+from catalog.errors import ProtocolError
+
+log = logging.getLogger("catalog")
+
+
+class KnownAgents:
+    """The known agents, sorted by name."""
+
+    def __init__(self, gossip: rumor.Agent, cluster: RaftCluster) -> None:
+        self.cluster = cluster
+        self._members: Mapping[str, rumor.Member] = {}
+        """The members that were decoded last."""
+        self._gossip = gossip
+        self._known: dict[str, KnownAgent] = {}
+        self._servers: dict[str, Address] = {}
+        self._invalid: dict[str, int] = {}
+        """Members with invalid metadata, with the incarnation that was logged."""
+        self._wakeup = trio.Event()
+        self.read()
+
+    @property
+    def known(self) -> Mapping[str, KnownAgent]:
+        """All agents, including those that failed or left."""
+        return MappingProxyType(self._known)
+
+    @property
+    def servers(self) -> Mapping[str, Address]:
+        """The live servers of this agent's Raft cluster, with their addresses."""
+        return MappingProxyType(self._servers)
+
+    @property
+    def founded(self) -> list[Address]:
+        """The addresses of the other living servers that take part in Raft."""
+        return [
+            one.address
+            for name, one in self._known.items()
+            if name in self._servers and one.metadata.agreed and name != self._gossip.name
+        ]
+
+    @property
+    def me(self) -> KnownAgent:
+        """This agent."""
+        return self._known[self._gossip.name]
+
+    async def wait_change(self) -> None:
+        """Wait until something changes from now on."""
+        await self._wakeup.wait()
+
+    async def run(self) -> None:
+        """Follow gossip until cancelled."""
+        async with self._gossip.subscribe(records=False) as events:
+            async for _ in events:
+                self.read()
+                await self.cluster.save()
+
+    def read(self) -> None:
+        """Update the agents from gossip now."""
+        if self._members is self._gossip.members:
+            return
+        self._members = self._gossip.members
+        known, invalid = {}, {}
+        for name, member in sorted(self._members.items()):
+            try:
+                metadata = AgentMetadata.from_meta(member.meta)
+            except ProtocolError as error:
+                if self._invalid.get(name) != member.incarnation:
+                    log.warning("ignoring member %r: %s", name, error)
+                invalid[name] = member.incarnation
+                continue
+            known[name] = KnownAgent(name, member.address, MEMBER_HEALTH[member.health], metadata)
+        self._invalid = invalid
+        if known != self._known:
+            self._known = known
+            self.cluster.update(known)
+            self._servers = {
+                name: one.address for name, one in known.items() if self._is_our_server(one)
+            }
+            self._wakeup.set()
+            self._wakeup = trio.Event()
+
+    def _is_our_server(self, agent: KnownAgent) -> bool:
+        if self.cluster.conflicting and not agent.metadata.agreed:
+            return False  # a new server forwards requests, perhaps to the other cluster
+        return agent.server and agent.alive and not self.cluster.is_foreign(agent)

@@ -1,0 +1,130 @@
+"""The metadata that agents send by gossip.
+
+It is a small map of texts for each member: its role, its data centre, the user's own metadata, and
+for servers the data that `catalog.cluster.bootstrap` needs. The address is that of gossip, because
+an agent has one port for all protocols. The name of a member is also that of its node and of its
+Raft server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Self
+
+from attrs import field, frozen
+
+import rumor.core.messages
+from catalog.config.agent import Address, format_address
+from catalog.errors import ProtocolError
+from catalog.features.services.reconcile import MemberView
+from catalog.requests.agent import Member, MemberHealth
+from catalog.values.model import Node, Role
+
+USER_PREFIX = "+"
+"""The prefix of the keys of the user's metadata, which distinguishes them from the others."""
+
+MEMBER_HEALTH = {
+    rumor.core.messages.Health.ALIVE: MemberHealth.ALIVE,
+    rumor.core.messages.Health.SUSPECT: MemberHealth.SUSPECT,
+    rumor.core.messages.Health.DEAD: MemberHealth.FAILED,
+    rumor.core.messages.Health.LEFT: MemberHealth.LEFT,
+}
+
+
+@frozen
+class AgentMetadata:
+    """The metadata of an agent."""
+
+    role: Role
+    datacenter: str
+    meta: Mapping[str, str] = field(factory=dict, hash=False)
+    expect: int = 0
+    """The server's setting `bootstrap_expect`."""
+    nonce: str = ""
+    """Identifies the data of the server; it changes if the server lost its disk."""
+    digest: str = ""
+    """The set of founders to which the server is committed; empty if it is to none."""
+    agreed: bool = False
+    """True if the server knows that all founders are committed to the same set."""
+    wan: str = ""
+    """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
+    node_id: str = ""
+    """The UUID of its node."""
+
+    def to_meta(self) -> dict[str, str]:
+        """Return the map that gossip sends."""
+        ours = {"role": self.role.value, "dc": self.datacenter}
+        ours |= {"id": self.node_id} if self.node_id else {}
+        if self.role is Role.SERVER:
+            ours |= {"expect": str(self.expect), "nonce": self.nonce, "vote": self.digest}
+            ours |= {"agreed": "1"} if self.agreed else {}
+            ours |= {"wan": self.wan} if self.wan else {}
+        return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
+
+    @classmethod
+    def from_meta(cls, meta: Mapping[str, str]) -> Self:
+        """Return the metadata in a map from gossip.
+
+        Raises:
+            ProtocolError: the member is not a catalog agent.
+
+        """
+        try:
+            return cls(
+                role=Role(meta["role"]),
+                datacenter=meta["dc"],
+                meta={
+                    key.removeprefix(USER_PREFIX): text
+                    for key, text in meta.items()
+                    if key.startswith(USER_PREFIX)
+                },
+                expect=int(meta.get("expect", "0")),
+                nonce=meta.get("nonce", ""),
+                digest=meta.get("vote", ""),
+                agreed=meta.get("agreed") == "1",
+                wan=meta.get("wan", ""),
+                node_id=meta.get("id", ""),
+            )
+        except (KeyError, ValueError) as error:
+            raise ProtocolError(
+                f"its metadata is not from a catalog agent: {error!r:.200}"
+            ) from error
+
+
+@frozen
+class KnownAgent:
+    """A member of the gossip pool, with its health and its metadata."""
+
+    name: str
+    address: Address
+    health: MemberHealth
+    metadata: AgentMetadata
+
+    @property
+    def alive(self) -> bool:
+        """True if requests may be sent to the agent; a suspect may be alive."""
+        return self.health.alive
+
+    @property
+    def server(self) -> bool:
+        """True for servers."""
+        return self.metadata.role is Role.SERVER
+
+    def to_member(self) -> Member:
+        """Return the result for `Members`."""
+        data = self.metadata
+        where = format_address(self.address)
+        return Member(
+            self.name, where, data.role, data.datacenter, self.health, data.meta, data.node_id
+        )
+
+    def to_view(self) -> MemberView:
+        """Return the values for reconciliation; raise `ValueError` for invalid metadata."""
+        return MemberView(self.to_node(), self.health, self.address[1])
+
+    def to_node(self) -> Node:
+        """Return the node in the catalog; raise `ValueError` for invalid metadata."""
+        data, host = self.metadata, self.address[0]
+        wan = data.wan.rpartition(":")[0].strip("[]")
+        tagged = {} if wan in ("", host) else {"wan": wan}
+        return Node(self.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)

@@ -1,0 +1,201 @@
+"""Requests about the servers: Raft configuration, leadership, autopilot, snapshots."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from attrs import field, frozen
+
+from catalog.cluster.autopilot_config import RulesInForce
+from catalog.limits import check_name
+from catalog.requests.reads import Consistency
+from catalog.rpc.needs import OPEN, READ, WRITE, need
+from catalog.rpc.request import Answerer, Request, request
+from catalog.values.model import Coordinate
+from catalog.values.results import Applied
+
+
+@frozen
+class Admission:
+    """The cluster that a new server was admitted to."""
+
+    digest: str
+    """Identifies the set of servers that founded the cluster."""
+    size: int
+    """The number of servers that founded the cluster."""
+
+
+@request(Answerer.LEADER, any_datacenter=False, needs=OPEN)
+@frozen
+class Join(Request[Admission]):
+    """Admit a server as a learner with an empty log; sent by the server itself.
+
+    `Unavailable` while a voter has the same name: that one must be removed first.
+    """
+
+    name: str = field(validator=check_name)
+    digest: str
+    """The cluster that the server wants to join."""
+
+
+@frozen
+class Peer:
+    """A server in the Raft configuration."""
+
+    name: str
+    address: str
+    """`host:port`; empty: gossip does not know the server."""
+    voter: bool
+    leader: bool
+
+
+@frozen
+class PeersReport:
+    """The Raft configuration."""
+
+    index: int
+    """The index of its log entry."""
+    peers: tuple[Peer, ...]
+
+
+@request(needs=OPEN)
+@frozen
+class Peers(Request[PeersReport]):
+    """Return the Raft configuration."""
+
+    consistency: Consistency = Consistency.DEFAULT
+
+
+@request(Answerer.LEADER, repeatable=False, needs=need("operator", WRITE))
+@frozen
+class RemovePeer(Request[int]):
+    """Remove a server from the Raft configuration; the result is the new configuration's index.
+
+    Stop the server first: one that still runs asks to join again, and is admitted.
+    """
+
+    name: str = field(validator=check_name)
+
+
+@request(Answerer.LEADER, repeatable=False, needs=need("operator", WRITE))
+@frozen
+class TransferLeadership(Request[str]):
+    """Transfer leadership to another voter; the result is its name."""
+
+    to: str | None = None
+    """`None`: the healthy voter with the longest log."""
+
+
+@frozen
+class ServerHealth:
+    """The health of a server, as the leader's autopilot judges it."""
+
+    name: str
+    address: str
+    """`host:port`; empty: gossip does not know the server."""
+    standing: str
+    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown."""
+    leader: bool
+    voter: bool
+    learner: bool
+    healthy: bool
+    stable: float
+    """Seconds since `healthy` last changed."""
+    contact: float | None
+    """Seconds since the server last answered the leader; `None`: it never did."""
+    last_index: int | None
+    """The last log entry at which the server's log is known to equal the leader's."""
+    term: int | None
+    """The leader's term if the server has answered in it."""
+
+
+@frozen
+class HealthReport:
+    """The health of all servers."""
+
+    healthy: bool
+    """True if all servers in the Raft configuration are healthy, and none is `conflicting`."""
+    failure_tolerance: int
+    """The number of healthy voters that can fail before the majority is lost; negative if it is
+    already lost."""
+    tolerance_expected: int
+    """The failure tolerance once all servers are healthy voters, and at least as many as founded
+    the cluster."""
+    servers: tuple[ServerHealth, ...]
+    conflicting: tuple[str, ...] = ()
+    """The live servers in this gossip pool that belong to another Raft cluster."""
+
+
+@request(Answerer.LEADER, needs=need("operator", READ))
+@frozen
+class Health(Request[HealthReport]):
+    """Return the health of all servers, as the leader sees it.
+
+    `STALE`: without a leader any server answers, and counts those as healthy that gossip shows
+    alive with their data.
+    """
+
+    consistency: Consistency = Consistency.DEFAULT
+
+
+@request(Answerer.LEADER, needs=need("operator", READ))
+@frozen
+class AskedRules(Request[RulesInForce]):
+    """Return the autopilot's rules that the leader applies; `SetRules` changes them."""
+
+
+# Snapshots. `catalog.snapshots` combines these requests in two functions.
+
+SNAPSHOT_CHUNK_BYTES: Final = 128 * 1024
+"""Size of the chunks in which a snapshot travels. A chunk that is restored is a log entry, and a
+server applies nothing else while it reads one: so they are small."""
+
+
+@frozen
+class SnapshotMark:
+    """A snapshot that a server keeps for download."""
+
+    token: str
+    """Names the snapshot in `ReadSnapshot`: the server that keeps it, and a random text."""
+    index: int
+    """The last log entry that the snapshot contains."""
+    size: int
+    """The size in bytes."""
+    sha256: bytes
+
+
+@request(needs=need("acl", WRITE))
+@frozen
+class OpenSnapshot(Request[SnapshotMark]):
+    """Take a snapshot of the whole catalog, and keep it for a minute after the last read."""
+
+
+@request(needs=need("acl", WRITE))
+@frozen
+class ReadSnapshot(Request[bytes]):
+    """Return a chunk of a snapshot that `OpenSnapshot` took."""
+
+    token: str
+    offset: int
+
+
+@request(Answerer.LEADER, repeatable=False, needs=need("acl", WRITE))
+@frozen
+class RestoreChunk(Request[Applied]):
+    """Append a chunk of a snapshot to the log; the last one replaces the catalog on all servers."""
+
+    id: str = field(validator=check_name)
+    """A random name that tells this restoration from others."""
+    number: int
+    """0 for the first chunk; each is accepted once, in order."""
+    data: bytes
+    sha256: bytes = b""
+    """The checksum of the whole snapshot; only with the last chunk."""
+
+
+@request(Answerer.LEADER, needs=need("node", WRITE, "coordinate.node"))
+@frozen
+class UpdateCoordinate(Request[None]):
+    """Record the network coordinate of a node within some seconds; sent by its agent."""
+
+    coordinate: Coordinate

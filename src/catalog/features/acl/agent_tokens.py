@@ -1,0 +1,97 @@
+"""The tokens that an agent has for its own work, and for users who present none.
+
+Those that were set by `SetAgentToken` replace those of the configuration file, and survive restarts
+in `data_dir/tokens.json`, which only the agent's user can read.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from catalog.config.access import AccessConfig
+from catalog.config.saved_files import read_saved
+from catalog.errors import CatalogError
+from catalog.features.acl.requests import AgentToken, SetAgentToken
+from catalog.rpc.request import answers
+from quorumkit.durable_files import write_durably
+
+log = logging.getLogger("catalog")
+
+FILE: Final = "tokens.json"
+
+
+class AgentTokens:
+    """Secrets by purpose."""
+
+    def __init__(self, config: AccessConfig, directory: Path | None, *, server: bool) -> None:
+        """Read the saved tokens; raise `StartError` if the file is damaged."""
+        self._configured = {
+            AgentToken.DEFAULT: config.default,
+            AgentToken.AGENT: config.agent,
+            AgentToken.DNS: config.dns,
+            AgentToken.RECOVERY: config.agent_recovery,
+        }
+        self._last = config.initial_management if server else ""
+        """The token for a server's own work, if there is no other."""
+        self._path = None if directory is None else directory / FILE
+        self._saved = {} if self._path is None or not config.enabled else _load(self._path)
+        if config.enabled and self.default:
+            log.warning(
+                "HTTP and DNS clients without a token have the permissions of the default token; "
+                "prefer a token for each client, and the dns token"
+            )
+
+    def get(self, purpose: AgentToken) -> str:
+        """Return the token for exactly this purpose, without fallbacks; empty if there is none."""
+        return self._saved.get(purpose.value) or self._configured.get(purpose, "")
+
+    @property
+    def default(self) -> str:
+        """The token of users who present none."""
+        return self.get(AgentToken.DEFAULT)
+
+    @property
+    def agent(self) -> str:
+        """The token for the agent's own work."""
+        return self.get(AgentToken.AGENT) or self.default or self._last
+
+    @property
+    def dns(self) -> str:
+        """The token for DNS."""
+        return self.get(AgentToken.DNS) or self.default
+
+    @property
+    def services(self) -> str:
+        """The token for the services in the configuration file."""
+        return self.get(AgentToken.SERVICES) or self.default or self.agent
+
+    @answers(SetAgentToken)
+    async def set(self, request: SetAgentToken) -> None:
+        """Replace a token, and save it; raise `CatalogError` if it cannot be saved."""
+        self._saved[request.purpose.value] = request.secret
+        if self._path is None:
+            log.warning("this agent has no data_dir: its tokens are lost when it stops")
+            return
+        data = json.dumps(self._saved, sort_keys=True).encode()
+        try:
+            await trio.to_thread.run_sync(_save, self._path, data)
+        except OSError as error:
+            raise CatalogError(
+                f"{self._path} cannot be written: {error}. The token is in use until this agent "
+                f"stops: correct the cause, and set it again"
+            ) from error
+
+
+def _save(path: Path, data: bytes) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    write_durably(path, data, mode=0o600)
+
+
+def _load(path: Path) -> dict[str, str]:
+    found = read_saved(path, json.loads, "delete it, and set the tokens again") or {}
+    return {str(purpose): str(secret) for purpose, secret in found.items()}

@@ -1,0 +1,145 @@
+"""The audit log: a line of JSON for each decision, in files that are rotated.
+
+A thread writes the lines, so no request waits for the disk. If the file cannot be written, or the
+thread is too far behind, requests go on, and the agent's own log says how many lines are missing.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime
+from logging.handlers import QueueListener, RotatingFileHandler
+from queue import Full, Queue
+from typing import Any, Final
+
+from catalog.config.access import AccessConfig
+from catalog.errors import StartError
+from catalog.features.acl.resolver import Caller
+from catalog.rpc.needs import Need
+from catalog.rpc.request import Request
+
+log = logging.getLogger("catalog")
+
+LINES_MAX: Final = 10_000
+"""Lines that wait to be written."""
+NAMES: Final = ("name", "key", "prefix", "service_id", "check_id", "node", "accessor")
+"""The request fields that name the affected resource."""
+
+
+class Audit:
+    """Writes decisions to the audit log. Without a queue it does nothing."""
+
+    def __init__(self, queue: Queue[logging.LogRecord] | None = None) -> None:
+        self.enabled = queue is not None
+        self._queue = queue
+        self._missing = 0
+        """Lines for which the queue had no room."""
+
+    def write(
+        self,
+        request: Request[Any],
+        caller: Caller | None,
+        needs: Sequence[Need],
+        decision: str,
+        command: object = None,
+    ) -> None:
+        """Write one decision.
+
+        Args:
+            request: what was asked for.
+            caller: the sender; `None`: its token does not exist.
+            needs: the permissions that were checked.
+            decision: `allowed`, `denied`, or `reported` in report-only mode.
+            command: the part of the request that was decided, if it has several.
+
+        """
+        if self._queue is None:
+            return
+        subject = command or getattr(request, "command", request)
+        line = {
+            "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
+            "from": request.forwarded_for.split(),
+            "accessor": caller and caller.token.accessor,
+            "request": type(subject).__name__,
+            "about": _about(subject),
+            "decision": decision,
+            "reasons": ["the token does not exist"]
+            if caller is None
+            else [f"{need}: {caller.permissions.explain(need)}" for need in needs],
+        }
+        record = logging.makeLogRecord({"msg": json.dumps(line)})
+        try:
+            self._queue.put_nowait(record)
+        except Full:
+            if not self._missing:
+                log.warning("the audit log is too slow; lines are missing, and requests go on")
+            self._missing += 1
+        else:
+            if self._missing:
+                log.warning("%d lines are missing in the audit log", self._missing)
+            self._missing = 0
+
+
+def _about(subject: object) -> dict[str, str]:
+    """Return the names in a request or command, and in the value that it writes."""
+    parts = {kind: getattr(subject, kind, None) for kind in ("service", "token", "policy", "role")}
+    found = {kind: one for kind in ("policy", "role") if isinstance(one := parts[kind], str)}
+    for part in (subject, *parts.values()):
+        found |= {name: one for name in NAMES if isinstance(one := getattr(part, name, 0), str)}
+    return found
+
+
+class Files(RotatingFileHandler):
+    """Reports the first of several failures, and the first success after them."""
+
+    failure = ""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """See `logging.Handler`."""
+        before, self.failure = self.failure, ""
+        super().emit(record)
+        if before and not self.failure:
+            log.warning("the audit log %s is written again; lines are missing", self.baseFilename)
+        elif self.failure and not before:
+            log.error("the audit log cannot be written (%s); requests go on", self.failure)
+
+    def handleError(self, _record: logging.LogRecord) -> None:  # noqa: N802
+        """Note a failure; `logging` calls this in an `except` clause."""
+        self.failure = repr(sys.exc_info()[1])
+
+
+@contextmanager
+def open_audit(config: AccessConfig) -> Iterator[Audit]:
+    """Write the audit log until the block ends.
+
+    Raises:
+        StartError: the file cannot be opened.
+
+    """
+    path = config.audit_log
+    if not config.enabled or path is None:
+        yield Audit()
+        return
+    try:
+        files = Files(
+            path,
+            maxBytes=config.audit_log_bytes_max,
+            backupCount=config.audit_log_files_max,
+            encoding="utf-8",
+        )
+    except OSError as error:
+        raise StartError(f"the audit log {path} cannot be written: {error.strerror}") from error
+    queue: Queue[logging.LogRecord] = Queue(LINES_MAX)
+    listener = QueueListener(queue, files)
+    listener.start()
+    try:
+        yield Audit(queue)
+    finally:
+        queue.join()  # `stop` needs room in the queue
+        listener.stop()
+        with suppress(OSError):  # `Files` has reported it
+            files.close()

@@ -1,0 +1,37 @@
+"""The catalog as the DNS interface sees it. DNS queries carry no token, so the agent adds one."""
+
+from __future__ import annotations
+
+import logging
+from typing import TypeVar
+
+from catalog.api import Catalog, Scoped
+from catalog.features.acl.control import AccessControl
+from catalog.rpc.request import Request
+from catalog.unchecked import replaced
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+
+
+class ForDns(Scoped):
+    """Adds the agent's present DNS token to each request, and logs once if it hides names."""
+
+    def __init__(self, agent: Catalog, access: AccessControl) -> None:
+        super().__init__(agent)
+        self._access = access
+        self._warned = False
+
+    async def ask(self, request: Request[T]) -> T:
+        """See `Catalog.ask`."""
+        acl = self._access.config.acl
+        token = self._access.tokens.dns
+        answer: T = await self._here.ask(replaced(request, acl_token=token) if token else request)
+        if not self._warned and ((acl.denies and not token) or getattr(answer, "filtered", False)):
+            self._warned = True
+            log.warning(
+                "DNS finds only the nodes and services that its token may read; if names are "
+                "missing, set a token with `catalog acl agent-token dns`"
+            )
+        return answer

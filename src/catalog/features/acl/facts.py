@@ -1,0 +1,76 @@
+"""Resolves the IDs in requests for authorization; see `catalog.rpc.needs.Facts`."""
+
+from __future__ import annotations
+
+from attrs import frozen
+
+from catalog.features.local.registrations import NODE, LocalState
+from catalog.features.queries.values import PreparedQuery
+from catalog.state.registry import Registry
+from catalog.values.model import Node
+
+
+@frozen
+class RegistryFacts:
+    """Resolves IDs in a server's registry."""
+
+    node: str
+    registry: Registry
+
+    def service(self, node: str, service_id: str) -> str | None:
+        """See `Facts.service`."""
+        instance = self.registry.tables.services.instance(node, service_id)
+        return None if instance is None else instance.service.name
+
+    def check(self, node: str, check_id: str) -> str | None:
+        """See `Facts.check`."""
+        check = self.registry.tables.services.check(node, check_id)
+        if check is None:
+            return None
+        return "" if check.service is None else check.service.name
+
+    def session(self, session_id: str) -> str | None:
+        """See `Facts.session`."""
+        session = self.registry.session(session_id)
+        return None if session is None else session.node
+
+    def query(self, query_id: str) -> PreparedQuery | None:
+        """See `Facts.query`."""
+        return self.registry.tables.queries.get(query_id)
+
+    def describe(self, node: str) -> Node | None:
+        """See `Facts.describe`."""
+        view = self.registry.tables.services.bare_node(node)
+        return None if view is None else view.node
+
+
+@frozen
+class LocalFacts:
+    """Resolves IDs among an agent's local services."""
+
+    node: str
+    local: LocalState
+
+    def service(self, _node: str, service_id: str) -> str | None:
+        """See `Facts.service`."""
+        service = self.local.service(service_id)
+        return None if service is None else service.name
+
+    def check(self, _node: str, check_id: str) -> str | None:
+        """See `Facts.check`."""
+        if check_id not in self.local.states:
+            return None
+        owner = self.local.owner(check_id)
+        return "" if owner == NODE else self.service("", owner)
+
+    def session(self, _session_id: str) -> str | None:
+        """See `Facts.session`."""
+        return None
+
+    def query(self, _query_id: str) -> PreparedQuery | None:
+        """See `Facts.query`."""
+        return None
+
+    def describe(self, _node: str) -> Node | None:
+        """See `Facts.describe`."""
+        return None

@@ -1,0 +1,189 @@
+"""Finding the permissions of a token.
+
+A server reads its replica. Client agents ask a server and cache the result, which they keep using
+while no server responds. Unknown tokens are never cached, and a server reports a token as unknown
+only after it has caught up with the leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from hmac import compare_digest
+from math import inf
+from time import time
+from typing import Final, Protocol
+
+import trio
+from attrs import Factory, define, frozen
+
+import quorum
+from catalog.errors import NoLeader, TokenNotFound, Unavailable
+from catalog.features.acl.permissions import Permissions
+from catalog.features.acl.requests import ResolveToken
+from catalog.features.acl.rules import Access
+from catalog.features.acl.tables import AccessTable
+from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
+from catalog.rpc.request import Ask
+from catalog.store.replica import Replica
+
+NOT_FOUND: Final = "ACL not found"
+CALLERS_MAX: Final = 10_000
+"""Tokens whose permissions are remembered."""
+KNOWN_SECONDS: Final = 30.0
+"""The cache TTL of tokens on client agents, as in Consul."""
+REFRESH_SECONDS: Final = 3.0
+"""Time limit for updating a known caller; after it the known permissions stay in use."""
+
+
+@frozen
+class Caller:
+    """A token with its permissions."""
+
+    token: Token
+    permissions: Permissions
+
+    @property
+    def expired(self) -> bool:
+        """True if the token is not valid any more; the leader deletes it in a moment."""
+        return self.token.expires is not None and self.token.expires <= time()
+
+
+def permissions_of(resolved: ResolvedToken, default: Access) -> Permissions:
+    """Return what the holder of a token may do."""
+    return Permissions(((one.name, one.rules) for one in resolved.policies), default)
+
+
+def not_found(table: AccessTable) -> TokenNotFound:
+    """Return the error for an unknown token, in Consul's words."""
+    if table.bootstrap:
+        return TokenNotFound(NOT_FOUND)
+    return TokenNotFound(
+        "ACL system must be bootstrapped before making any requests that require authorization: "
+        f"{NOT_FOUND}"
+    )
+
+
+class Resolver(Protocol):
+    """Finds callers by the secrets that they present."""
+
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+        """Return a caller; raise `TokenNotFound` if there is no such token, or it has expired.
+
+        With `fresh`, try for `REFRESH_SECONDS` to get the latest policies.
+        """
+
+    def watching(self, secret: str, ended: Callable[[], object]) -> AbstractContextManager[None]:
+        """Call a function if the token ends while the context is open."""
+
+
+@define(eq=False, repr=False)  # its fields contain secrets
+class ReplicaResolver:
+    """Looks into the replica of a server."""
+
+    _replica: Replica
+    _datacenter: str
+    _default: Access
+    _initial: str = ""
+    """The configured management token, which a new leader creates in a moment."""
+    _callers: dict[str, Caller] = Factory(dict)
+    _known: tuple[AccessTable, int] | None = None
+    """The table, and its index, from which the callers were made."""
+
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+        """See `Resolver.find`."""
+        if fresh:
+            with trio.move_on_after(REFRESH_SECONDS), suppress(quorum.QuorumError):
+                await self._replica.barrier()
+        caller = self._find(secret)
+        # A replica that is still replaying its log may have tokens that were deleted long ago.
+        if caller is None or (self._replica.age == inf and secret != ANONYMOUS.secret):
+            try:
+                await self._replica.barrier()
+            except quorum.QuorumError as error:
+                raise NoLeader(f"it is not known whether the token exists: {error}") from error
+            caller = self._find(secret)
+        if caller is None and compare_digest(secret.encode(), self._initial.encode()):
+            with trio.move_on_after(REFRESH_SECONDS):
+                while (caller := self._find(secret)) is None:
+                    await self._replica.registry.wait_change(("access", ""))
+        if caller is None:
+            raise not_found(self._replica.registry.tables.access)
+        return caller
+
+    def _find(self, secret: str) -> Caller | None:
+        table = self._replica.registry.tables.access
+        known = self._known
+        if known is None or known[0] is not table or known[1] != table.index:
+            self._callers, self._known = {}, (table, table.index)
+        caller = self._callers.get(secret)
+        if caller is None:
+            token = table.by_secret(secret)
+            if token is None:
+                return None
+            resolved = table.resolve(token, self._datacenter)
+            if len(self._callers) >= CALLERS_MAX:
+                self._callers.clear()
+            caller = self._callers[secret] = Caller(token, permissions_of(resolved, self._default))
+        return None if caller.expired else caller
+
+    @contextmanager
+    def watching(self, secret: str, ended: Callable[[], object]) -> Iterator[None]:
+        """See `Resolver.watching`."""
+        registry, topic = self._replica.registry, ("access", "")
+
+        def look() -> None:
+            if registry.tables.access.by_secret(secret) is None:
+                ended()
+
+        registry.attach(topic, look)
+        try:
+            yield
+        finally:
+            registry.detach(topic, look)
+
+
+@define(eq=False, repr=False)  # its fields contain secrets
+class RemoteResolver:
+    """Asks servers, here or in the data centre that has the tokens."""
+
+    _ask: Ask
+    _datacenter: str
+    _default: Access
+    _primary: str = ""
+    _callers: dict[str, tuple[float, Caller]] = Factory(dict)
+    """Cached callers with their expiry times."""
+
+    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+        """See `Resolver.find`."""
+        until, caller = self._callers.get(secret, (0.0, None))
+        if caller is None or fresh or trio.current_time() >= until:
+            caller = await self._fetch(secret, caller)
+        if caller.expired:
+            raise TokenNotFound(NOT_FOUND)
+        return caller
+
+    async def _fetch(self, secret: str, known: Caller | None) -> Caller:
+        request = ResolveToken(
+            acl_token=secret, valid_in=self._datacenter, datacenter=self._primary
+        )
+        try:
+            with trio.fail_after(inf if known is None else REFRESH_SECONDS):
+                resolved = await self._ask(request)
+        except TokenNotFound:
+            self._callers.pop(secret, None)
+            raise
+        except (Unavailable, trio.TooSlowError):
+            if known is None:
+                raise
+            caller = known
+        else:
+            caller = Caller(resolved.token, permissions_of(resolved, self._default))
+        if len(self._callers) >= CALLERS_MAX:
+            self._callers.clear()
+        self._callers[secret] = trio.current_time() + KNOWN_SECONDS, caller
+        return caller
+
+    def watching(self, secret: str, ended: Callable[[], object]) -> AbstractContextManager[None]:  # noqa: ARG002
+        """See `Resolver.watching`: the end of a token is noticed after `KNOWN_SECONDS`."""
+        return nullcontext()

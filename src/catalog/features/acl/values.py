@@ -1,0 +1,258 @@
+"""Tokens, policies and roles, and the commands that change them.
+
+A token is what a caller presents. It has policies, directly and through its roles. An identity
+stands for the usual policy of a service or a node. `catalog.access` decides with these values.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+from attrs import Attribute, field, frozen
+from attrs.validators import in_, instance_of
+
+from catalog.features.acl.rules import NAMED, UNNAMED, Access, Rule, parse_rules
+from catalog.limits import (
+    check_index,
+    check_name,
+    check_names,
+    check_text,
+    clip,
+    strings,
+)
+from catalog.unchecked import replaced
+
+EVERYWHERE: Final = "*"
+"""Stands for all data centres in `ResolveToken.valid_in`."""
+HIDDEN: Final = "<hidden>"
+"""Stands for a secret that the reader may not see; no token can have it as its secret."""
+NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
+"""Names of policies and roles, as in Consul."""
+
+
+def _check_id(_self: object, attribute: Attribute[Any], value: str) -> None:
+    try:
+        valid = len(value) == len(str(UUID(value)))
+    except (TypeError, ValueError, AttributeError):
+        valid = False
+    if not valid:
+        raise ValueError(f"{attribute.name} must be a UUID, not {value!r:.80}; nothing was changed")
+
+
+def _check_policy_name(_self: object, _attribute: Attribute[Any], value: str) -> None:
+    if not isinstance(value, str) or not NAME.fullmatch(value):
+        raise ValueError(
+            f"a policy or role has a name of 1 to 128 letters, digits, '-' and '_', not "
+            f"{value!r:.200}; nothing was changed"
+        )
+
+
+def _check_secret(self: object, attribute: Attribute[Any], value: str) -> None:
+    check_name(self, attribute, value)
+    if value == HIDDEN:
+        raise ValueError(f"{HIDDEN!r} stands for a secret that was not shown, and cannot be one")
+
+
+@frozen
+class Identity:
+    """The permissions that a service or a node needs, without a policy of its own."""
+
+    kind: str = field(validator=in_(("service", "node")))
+    """`service`: write this service and its sidecar, read all services and nodes.
+    `node`: write this node, read all services."""
+    name: str = field(validator=check_name)
+    datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
+    """The data centres in which the identity is valid; empty means all."""
+    templated: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """True if Consul's clients wrote it as a templated policy, and expect to read that."""
+
+    @property
+    def policy(self) -> Policy:
+        """The policy that the identity stands for."""
+        read, write = Access.READ, Access.WRITE
+        if self.kind == "service":
+            rules: tuple[Rule, ...] = (
+                Rule("service", write, self.name),
+                Rule("service", write, f"{self.name}-sidecar-proxy"),
+                Rule("service", read, prefix=True),
+                Rule("node", read, prefix=True),
+            )
+        else:
+            rules = (Rule("node", write, self.name), Rule("service", read, prefix=True))
+        return _policy("", f"{self.kind} identity {self.name}", rules, self.datacenters)
+
+
+@frozen
+class Policy:
+    """Rules with a name."""
+
+    id: str = field(validator=_check_id)
+    name: str = field(validator=_check_policy_name)
+    text: str = field(default="", validator=check_text)
+    """The rules as they were written, in HCL or JSON."""
+    description: str = field(default="", converter=clip, validator=check_text)
+    datacenters: tuple[str, ...] = field(default=(), converter=strings, validator=check_names)
+    """The data centres in which the policy is valid; empty means all."""
+    rules: tuple[Rule, ...] = ()
+    """The rules in `text`. They are parsed once, so that all agents apply the same ones."""
+    create_index: int = 0
+    modify_index: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        # Encodings omit defaults, so with a default each reader would parse the text again.
+        if not self.rules:
+            object.__setattr__(self, "rules", parse_rules(self.text))
+
+
+def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str, ...]) -> Policy:
+    """Return a policy that is made of rules; nothing is parsed."""
+    usual = Policy(MANAGEMENT_ID, "x", rules=rules)
+    text = "\n".join(map(str, rules))
+    return replaced(usual, id=id, name=name, text=text, datacenters=datacenters)
+
+
+def _everything(id: str, name: str, description: str, access: Access) -> Policy:
+    rules = (
+        *(Rule(resource, access, prefix=True) for resource in NAMED),
+        *(Rule(resource, access) for resource in UNNAMED),
+    )
+    return replaced(_policy(id, name, rules, ()), description=description)
+
+
+RESERVED: Final = "00000000-0000-0000-0000-0000000000"
+"""The beginning of the IDs of built-in policies and tokens."""
+MANAGEMENT_ID: Final = f"{RESERVED}01"
+MANAGEMENT: Final = _everything(
+    MANAGEMENT_ID,
+    "global-management",
+    "Builtin Policy that grants unlimited access",
+    Access.WRITE,
+)
+READ_ONLY: Final = _everything(
+    f"{RESERVED}02",
+    "builtin/global-read-only",
+    "Builtin Policy that grants unlimited read-only access to all components",
+    Access.READ,
+)
+BUILT_IN: Final = {policy.id: policy for policy in (MANAGEMENT, READ_ONLY)}
+"""Policies that always exist; only their names and descriptions can be changed."""
+
+
+def _unique(value: Any) -> tuple[Any, ...]:
+    return tuple(dict.fromkeys(strings(value)))
+
+
+@frozen
+class Role:
+    """A named set of policies and identities, for several tokens."""
+
+    id: str = field(validator=_check_id)
+    name: str = field(validator=_check_policy_name)
+    description: str = field(default="", converter=clip, validator=check_text)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """IDs. A command may have names in their place."""
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
+    create_index: int = 0
+    modify_index: int = 0
+
+
+@frozen
+class Token:
+    """An ACL token, which grants permissions to callers that present its secret."""
+
+    accessor: str = field(validator=_check_id)
+    """Identifies the token in lists, logs and errors. It gives no access."""
+    secret: str = field(repr=False, validator=_check_secret)
+    description: str = field(default="", converter=clip, validator=check_text)
+    policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """See `Role.policies`."""
+    roles: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
+    """IDs, like `policies`."""
+    identities: tuple[Identity, ...] = field(default=(), converter=_unique)
+    local: bool = field(default=False, validator=instance_of(bool))
+    """True if the token is only valid in the data centre that stores it."""
+    expires: float | None = None
+    """The time at which the token expires, in seconds since the epoch; `None`: never."""
+    created: float = 0.0
+    """The time of its creation, in seconds since the epoch."""
+    create_index: int = 0
+    modify_index: int = 0
+
+
+ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
+"""The token of callers that present none."""
+
+
+@frozen
+class ResolvedToken:
+    """A token with everything that it is linked to."""
+
+    token: Token
+    policies: tuple[Policy, ...]
+    """The policies that are valid here: its own, those of its roles, and those of identities."""
+    roles: tuple[Role, ...] = ()
+
+
+# Commands. Each is a log entry of its own, never a part of a batch or a transaction.
+
+
+@frozen
+class SetPolicy:
+    """Add a policy, or replace the one with its ID."""
+
+    policy: Policy = field(validator=instance_of(Policy))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+    """See `catalog.values.commands`."""
+
+
+@frozen
+class SetRole:
+    """Add a role, or replace the one with its ID."""
+
+    role: Role = field(validator=instance_of(Role))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+
+
+@frozen
+class SetToken:
+    """Add a token, or replace the one with its accessor ID; its secret and expiry never change."""
+
+    token: Token = field(validator=instance_of(Token))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+
+
+@frozen
+class DeletePolicy:
+    """Delete a policy; its tokens and roles stay, without it."""
+
+    policy: str = field(validator=check_name)
+
+
+@frozen
+class DeleteRole:
+    """Delete a role; its tokens stay, without it."""
+
+    role: str = field(validator=check_name)
+
+
+@frozen
+class DeleteToken:
+    """Delete a token."""
+
+    accessor: str = field(validator=check_name)
+
+
+@frozen
+class BootstrapAccess:
+    """Create the first token that may do everything; possible once, and again after a reset."""
+
+    token: Token = field(validator=instance_of(Token))
+    reset: int | None = field(default=None, validator=check_index)
+    """The index of the last bootstrap, which proves access to the leader's data directory."""
+
+
+AccessCommand: TypeAlias = (
+    SetPolicy | SetRole | SetToken | DeletePolicy | DeleteRole | DeleteToken | BootstrapAccess
+)

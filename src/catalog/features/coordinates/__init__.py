@@ -1,0 +1,1 @@
+"""Network coordinates of nodes, which predict round trip times."""

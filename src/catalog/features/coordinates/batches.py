@@ -1,0 +1,63 @@
+"""Network coordinates of all nodes, which the leader writes in batches at a limited rate.
+
+Each flush writes the latest coordinates of a limited number of nodes. The others wait for the next.
+"""
+
+from __future__ import annotations
+
+import logging
+from itertools import islice
+from typing import Final
+
+import trio
+
+from catalog.cluster.leader_task import check_leader
+from catalog.cluster.operator import UpdateCoordinate
+from catalog.errors import Busy
+from catalog.rpc.codec import encode
+from catalog.rpc.request import answers
+from catalog.values.commands import COORDINATES_MAX, SetCoordinates
+from catalog.values.model import Coordinate
+from quorum import QuorumError, Server
+
+log = logging.getLogger("catalog")
+
+FLUSH_COMMANDS_MAX: Final = 5
+"""Log entries in one flush, with `COORDINATES_MAX` nodes each, as in Consul."""
+WAITING_MAX: Final = 65_536
+"""Nodes whose coordinates can wait; more are refused."""
+
+
+class CoordinateBatches:
+    """The coordinates that wait to be written."""
+
+    def __init__(self, server: Server, *, interval: float) -> None:
+        self._server = server
+        self._interval = interval
+        self._waiting: dict[str, Coordinate] = {}
+
+    @answers(UpdateCoordinate)
+    async def update(self, request: UpdateCoordinate) -> None:
+        """Write a coordinate with the next batch; it is lost if the leader stops before that."""
+        coordinate = request.coordinate
+        check_leader(self._server)
+        if len(self._waiting) >= WAITING_MAX and coordinate.node not in self._waiting:
+            raise Busy(f"the coordinates of {WAITING_MAX} nodes wait to be written")
+        self._waiting[coordinate.node] = coordinate
+
+    async def run(self) -> None:
+        """Write the waiting coordinates until cancelled."""
+        while True:
+            await trio.sleep(self._interval)
+            if not self._server.is_leader:
+                self._waiting.clear()
+            for _ in range(FLUSH_COMMANDS_MAX):
+                names = list(islice(self._waiting, COORDINATES_MAX))
+                if not names:
+                    break
+                batch = tuple(self._waiting.pop(name) for name in names)
+                try:
+                    await self._server.propose(encode(SetCoordinates(batch)))
+                except QuorumError as error:
+                    log.info("%d coordinates were not written: %s", len(batch), error)
+                    break

@@ -1,0 +1,61 @@
+"""Sends the network coordinate of this node to the leader.
+
+The time between two updates grows with the number of agents, so that all of them together stay
+below a rate, as in Consul. Small changes are not sent.
+"""
+
+from __future__ import annotations
+
+import logging
+from math import dist
+from random import Random
+from typing import Final
+
+import trio
+from attrs import define
+
+import rumor
+from catalog.cluster.operator import UpdateCoordinate
+from catalog.errors import CatalogError
+from catalog.rpc.request import Ask
+from catalog.values.model import Coordinate
+
+log = logging.getLogger("catalog")
+
+RATE_MAX: Final = 64.0
+"""Updates per second of all agents together."""
+MOVED_SECONDS: Final = 0.0001
+"""Smaller changes, in seconds, are not sent."""
+
+
+@define(eq=False)
+class CoordinateUpdates:
+    """Sends the coordinate when it has changed."""
+
+    _gossip: rumor.Agent
+    _ask: Ask
+    _interval: float
+    _random: Random
+    _sent: Coordinate | None = None
+
+    async def run(self) -> None:
+        """Send updates until cancelled."""
+        while True:
+            least = max(self._interval, len(self._gossip.members) / RATE_MAX)
+            await trio.sleep(least * self._random.uniform(0.75, 1.25))
+            point = self._gossip.coordinate
+            here = Coordinate(
+                self._gossip.name, point.vector, point.error, point.adjustment, point.height
+            )
+            if self._sent is None or _has_moved(self._sent, here):
+                try:
+                    await self._ask(UpdateCoordinate(here))
+                except CatalogError as error:
+                    log.debug("the coordinate of this node was not updated: %s", error)
+                else:
+                    self._sent = here
+
+
+def _has_moved(one: Coordinate, two: Coordinate) -> bool:
+    distance = dist(one.vector, two.vector) + abs(one.height - two.height)
+    return distance + abs(one.adjustment - two.adjustment) > MOVED_SECONDS

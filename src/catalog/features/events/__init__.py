@@ -1,0 +1,1 @@
+"""User events: small messages to all agents, carried by gossip."""

@@ -1,0 +1,96 @@
+"""Adds the services with gossip replication to the overview, which also works without servers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import trio
+from attrs import define, evolve
+
+from catalog.cluster.members import KnownAgents
+from catalog.features.gossip_services.view import EVERYTHING, GossipView
+from catalog.features.history.overview import failing_first, member_problems, summarize
+from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
+from catalog.features.history.server import Reader
+from catalog.rpc.codec import unpacked
+from catalog.rpc.request import Handler
+from catalog.values.model import worst
+
+
+@define(eq=False)
+class MergedOverview:
+    """Answers `Overview`; its version is the servers' version, a dot, and the gossip index."""
+
+    _view: GossipView
+    _agents: KnownAgents
+    _servers: Handler | None
+    """`None` in a cluster without servers."""
+    _reader: Reader
+    _wall_clock: Callable[[], float]
+
+    async def overview(self, request: Overview) -> Any:
+        """Return the overview, after waiting for a change of either part."""
+        if request.raft_only:
+            return await self._base(request)
+        version, _, index = request.unlike.partition(".")
+        report = None
+        if index == self._index:
+            with self._view.until_change(EVERYTHING):
+                report = await self._base(evolve(request, unlike=version))
+        report = report or await self._base(evolve(request, unlike=""))
+        return await self._merged(unpacked(report), request) if self._index else report
+
+    @property
+    def _index(self) -> str:
+        return str(self._view.indexes.get(EVERYTHING, ""))
+
+    async def _merged(self, report: OverviewReport, request: Overview) -> OverviewReport:
+        may_read, services = await self._reader(request), {one.name: one for one in report.services}
+        for name, instances in self._view.by_name.items():
+            shown = [one for one in instances.values() if may_read("node", one.node.name)]
+            if shown and may_read("service", name):
+                summary = summarize(name, shown)
+                services[name] = _sum(services[name], summary) if name in services else summary
+        version = f"{report.version}.{self._index}"
+        return failing_first(evolve(report, version=version, services=tuple(services.values())))
+
+    async def _base(self, request: Overview) -> Any:
+        """Return the servers' overview, or else one that has only the agents."""
+        if self._servers is not None:
+            return await self._servers(evolve(request, raft_only=True))
+        await trio.sleep(request.patience)
+        may_read, nodes, problems = await self._reader(request), [], []
+        for name, one in self._agents.known.items():
+            if may_read("node", name):
+                own = member_problems(name, one.health)
+                status = worst(problem.status for problem in own)
+                nodes.append(
+                    NodeSummary(name, one.address[0], "client", one.health.value, status, None, ())
+                )
+                problems += own
+        return OverviewReport(
+            version="0",
+            datacenter=self._agents.me.metadata.datacenter,
+            time_ms=round(self._wall_clock() * 1000),
+            leader=None,
+            term=0,
+            nodes=tuple(nodes),
+            services=(),
+            problems=tuple(problems),
+            events=(),
+            raft_event=None,
+            operator=False,
+            serverless=True,
+        )
+
+
+def _sum(one: ServiceSummary, other: ServiceSummary) -> ServiceSummary:
+    return ServiceSummary(
+        one.name,
+        one.passing + other.passing,
+        one.warning + other.warning,
+        one.critical + other.critical,
+        tuple(sorted({*one.tags, *other.tags})),
+        one.cause or other.cause,
+    )

@@ -1,0 +1,160 @@
+"""Reads of services and nodes, with the instances of both kinds.
+
+The index of a result is the sum of the servers' index and this agent's gossip index, so it changes
+with either part. A read that concerns no gossip instance is the servers' answer, unchanged.
+
+A lookup of a gossip service never fails for lack of servers: it then has the Raft instances of its
+last answer. Lists do fail, because a load balancer would drop every service that they lack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from catalog.errors import CatalogError, Unavailable
+from catalog.features.gossip_services.results import FINDERS, union
+from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView
+from catalog.requests.reads import Consistency, GossipServices, Lookup, Read, Reply, Services
+from catalog.rpc.codec import unpacked
+from catalog.rpc.request import Handler
+from catalog.state.reads import Topic
+from catalog.unchecked import replaced
+from catalog.values.model import GOSSIP, RAFT
+
+READS: Final = (*FINDERS, GossipServices)
+
+SERVERS_SECONDS: Final = 1.0
+"""Time for which the lookup of a gossip service waits for the servers. After one timeout lookups do
+not wait at all, until the servers answer again."""
+REMEMBERED_MAX: Final = 1024
+"""Lookups for which the servers' last answer is kept."""
+
+NOTHING: Final[Reply[Any]] = Reply(None, 0, known_leader=False)
+
+
+class MergedReads:
+    """Answers `READS`; `servers` returns the Raft part, and `protect` applies access control."""
+
+    def __init__(
+        self,
+        view: GossipView,
+        servers: Handler,
+        protect: Callable[[Handler], Handler],
+        nursery: trio.Nursery,
+        *,
+        serverless: bool,
+    ) -> None:
+        self._view = view
+        self._servers = servers
+        self._local = protect(self._find)
+        self._nursery = nursery
+        self._serverless = serverless
+        self._remembered: dict[Lookup, tuple[float, Reply[Any]]] = {}
+        self._unavailable: set[Consistency] = set()
+        """The kinds of reads that the servers do not answer at present."""
+
+    async def read(self, request: Read[Any]) -> Any:
+        """Return the result, after waiting for a change if the request asks for that."""
+        view, topic = self._view, _topic_of(request)
+        if request.replication == RAFT:
+            return await self._servers(request)
+        if topic not in view.indexes and not self._is_local(request):
+            try:
+                if request.after is None and not view.indexes:
+                    return await self._servers(request)  # the usual case, without any extra cost
+                with view.until_change(topic):
+                    return await self._servers(replaced(request, replication=RAFT))
+            except Unavailable:
+                if topic not in view.indexes:  # else its first instance has arrived meanwhile
+                    raise
+        now = replaced(request, after=None)
+        raft = await self._raft(now)
+        with view.until_change(topic):
+            reply = await self._merged(now, raft)
+            if reply.index != request.after:
+                return reply
+            with trio.move_on_after(request.wait):
+                raft = await self._wait_raft(request, raft.index)
+        return await self._merged(now, raft)
+
+    def _is_local(self, request: Read[Any]) -> bool:
+        return self._serverless or request.replication == GOSSIP or type(request) is GossipServices
+
+    async def _merged(self, request: Read[Any], raft: Reply[Any]) -> Reply[Any]:
+        if type(request) is GossipServices and not self._view.by_name:
+            return await self._find(request)  # there is nothing to protect
+        local = await self._local(request)
+        index = raft.index + local.index
+        value = union(raft.value, local.value, near=getattr(request, "near", ""))
+        if isinstance(request, Lookup):
+            value = replaced(value.select(healthy=request.healthy, tag=request.tag), index=index)
+        return replaced(raft, value=value, index=index, filtered=raft.filtered or local.filtered)
+
+    async def _find(self, request: Read[Any]) -> Reply[Any]:
+        view = self._view
+        index = view.indexes.get(_topic_of(request), 1)
+        if type(request) is GossipServices:
+            return Reply(None if self._serverless else tuple(view.by_name), index)
+        return Reply(FINDERS[type(request)](view, request), index)
+
+    # The servers' part.
+
+    async def _raft(self, request: Read[Any]) -> Reply[Any]:
+        if self._is_local(request):
+            return NOTHING
+        if not isinstance(request, Lookup):
+            return await self._ask(request)
+        if request.consistency not in self._unavailable:
+            with suppress(Unavailable), trio.move_on_after(SERVERS_SECONDS):
+                return await self._ask(request)
+        if request.consistency not in self._unavailable:
+            self._unavailable.add(request.consistency)
+            self._nursery.start_soon(self._wait_available, request)
+        now = trio.current_time()
+        then, last = self._remembered.get(_key_of(request), (now, NOTHING))
+        return replaced(last, age=last.age + now - then, known_leader=False, cached=True)
+
+    async def _wait_raft(self, request: Read[Any], after: int | None) -> Reply[Any]:
+        """Return the servers' part once they answer with an index above `after`."""
+        if self._is_local(request):
+            await trio.sleep_forever()
+        while True:
+            with suppress(Unavailable):
+                return await self._ask(replaced(request, after=after))
+            await trio.sleep(SERVERS_SECONDS)
+
+    async def _wait_available(self, request: Lookup) -> None:
+        with suppress(CatalogError, ValueError):  # a refusal is an answer, too
+            await self._wait_raft(request, None)
+        self._unavailable.discard(request.consistency)
+
+    async def _ask(self, request: Read[Any]) -> Reply[Any]:
+        if isinstance(request, Lookup):  # so that one remembered answer serves all lookups
+            request = replaced(request, healthy=False, tag=None)
+        reply: Reply[Any] = unpacked(await self._servers(replaced(request, replication=RAFT)))
+        if isinstance(request, Lookup):
+            key = _key_of(request)
+            self._remembered.pop(key, None)
+            self._remembered[key] = trio.current_time(), reply
+            if len(self._remembered) > REMEMBERED_MAX:
+                del self._remembered[next(iter(self._remembered))]
+        return reply
+
+
+def _topic_of(request: Read[Any]) -> Topic:
+    if type(request) is Lookup:
+        return "service", request.name
+    if type(request) is GossipServices:
+        return NAMES
+    return SERVICES if type(request) is Services else EVERYTHING
+
+
+def _key_of(request: Lookup) -> Lookup:
+    """Return the lookups' common key for one service, order, node filter and token."""
+    return Lookup(
+        request.name, near=request.near, node_meta=request.node_meta, acl_token=request.acl_token
+    )

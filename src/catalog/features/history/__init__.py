@@ -1,0 +1,1 @@
+"""The cluster's recent history, and an overview of its problems."""

@@ -1,0 +1,442 @@
+"""Keeps the catalog in agreement with the services and checks that are registered with this agent.
+
+Changes are written at once, and those that arrive during a write share the next one. Now and then
+everything is compared (`catalog.features.local.sync_interval`), which repairs changes that others
+made, and writes that failed. The agent's disk is written before the catalog
+(`catalog.features.local.persistence`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from math import inf
+from random import Random
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from catalog.cluster.members import KnownAgents
+from catalog.errors import (
+    CatalogError,
+    NoLeader,
+    NoServers,
+    NotRegistered,
+    PermissionDenied,
+    ProtocolError,
+    Refused,
+)
+from catalog.features.acl.credentials import public_service
+from catalog.features.gossip_services.publisher import Publisher
+from catalog.features.local.batch_writes import write_batches
+from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
+from catalog.features.local.group_commit import GroupCommit
+from catalog.features.local.persistence import Record
+from catalog.features.local.registrations import NODE, LocalState, Registration
+from catalog.features.local.requests import (
+    Deregister,
+    DeregisterLocalCheck,
+    Drain,
+    Heartbeat,
+    LocalCheck,
+    LocalChecks,
+    LocalService,
+    LocalServices,
+    Maintain,
+    Register,
+    RegisterLocalCheck,
+    Report,
+)
+from catalog.features.local.saver import Saver
+from catalog.features.local.sync_interval import SyncInterval
+from catalog.limits import is_host_name
+from catalog.requests.reads import GetNode, Reply
+from catalog.rpc.request import Ask, answers
+from catalog.values.model import RAFT, Node, NodeView, Service, Status, TtlCheck
+
+log = logging.getLogger("catalog")
+
+RESUME_SECONDS: Final = 60.0
+"""The time after its start in which an agent uses check results from before the restart."""
+RETURN_SECONDS: Final = 10.0
+"""The time after its start in which an agent waits for programs to register again."""
+
+
+class AntiEntropy:
+    """The registrations of this agent, and the task that writes them to the catalog."""
+
+    def __init__(
+        self,
+        node: Node,
+        ask: Ask,
+        *,
+        interval: float,
+        random: Random,
+        record: Record | None = None,
+        agents: Callable[[], int] = lambda: 1,
+    ) -> None:
+        self.local = LocalState(node)
+        self._ask = ask
+        self._pace = SyncInterval(interval, random)
+        self._disk = Saver(self.local, record)
+        self.publisher: Publisher | None = None
+        """Takes the services with gossip replication."""
+        self._agents = agents
+        """Returns the number of agents in the cluster."""
+        self._started = self._compare_at = trio.current_time()
+        """When the agent started, and when to compare everything."""
+        self._outputs_at = self._compare_at
+        """When to compare the outputs of checks as well."""
+        self._stored: dict[str, Stored] | None = None
+        """The catalog's entries for this node; `None` if they must be read first."""
+        self._read_again = False
+        """True if the next write must read these entries, even if they are known."""
+        self._index = 0
+        """The log index of these entries."""
+        self._errors: dict[str, CatalogError] = {}
+        """Why the catalog does not have a registration, by its key."""
+        self._writes = GroupCommit(self._sync)
+        self._compare_all = self._compare_outputs = False
+        """True if the next write compares all registrations, and also the outputs of checks."""
+        self._wakeup = trio.Event()
+        self._next_expiry = trio.CancelScope()
+        self._service_wakeups: dict[str, trio.Event] = {}
+        """Set when the service of this ID changes."""
+        self._checks_wakeup = trio.Event()
+        self._returning = () if record is None else record.kept.others
+        if record is not None:
+            self.local.restore(record.kept, record.load_results(), now=self._compare_at)
+
+    # Requests. Those that change something return the index at which the catalog has the change.
+
+    @answers(Register)
+    async def register(self, request: Register) -> int:
+        """Register a service; if the catalog refuses it, the previous one stays."""
+        service, local = request.service, self.local
+        if self.publisher is not None:
+            service = self.publisher.admit(service)
+        before = local.registrations.get(service.id)
+        if before is not None and request.owner and request.owner < before.owner:
+            return self._index  # another owner has taken over: see `Register.owner`
+        before = evolve(before) if before else Registration()  # a copy, to undo a refusal
+        known = before.service
+        if known is None and not is_host_name(service.name):
+            log.warning(
+                "DNS cannot find service %r: names there have letters, digits, '-' and '_' only",
+                service.name,
+            )
+        if known == service or service.enable_tag_override:
+            self._read_again = True  # the catalog's entry may have changed
+        now = trio.current_time()
+        local.register(
+            service, now=now, token=request.acl_token, keep=request.keep, owner=request.owner
+        )
+        try:
+            return await self._publish(service.id)
+        except (Refused, ProtocolError, PermissionDenied):
+            if local.service(service.id) == service:
+                if known is None:
+                    local.deregister(service.id)
+                else:
+                    local.register(
+                        known, now=now, token=before.token, keep=before.keep, owner=before.owner
+                    )
+                self._registrations_changed(service.id)
+                await self._disk.save()
+            raise
+
+    @answers(Deregister)
+    async def deregister(self, request: Deregister) -> int:
+        """Deregister a service, unless it belongs to another owner by now."""
+        known = self.local.registrations.get(request.service_id)
+        if known is not None and request.owner and request.owner != known.owner:
+            return self._index
+        self.local.deregister(request.service_id)
+        return await self._publish(request.service_id)
+
+    @answers(Drain)
+    async def drain(self, request: Drain) -> int:
+        """Start or stop draining a service."""
+        self.local.drain(request.service_id, terminating=request.terminating)
+        return await self._publish(request.service_id)
+
+    @answers(RegisterLocalCheck)
+    async def register_check(self, request: RegisterLocalCheck) -> int:
+        """Register a check of the node or of a service."""
+        self.local.register_check(request.check, request.service_id, now=trio.current_time())
+        try:
+            return await self._publish(request.service_id)
+        except (Refused, ProtocolError, PermissionDenied):
+            self.local.deregister_check(request.check.id)
+            raise
+
+    @answers(DeregisterLocalCheck)
+    async def deregister_check(self, request: DeregisterLocalCheck) -> int:
+        """Deregister a check, or end the maintenance with this ID."""
+        return await self._publish(self.local.deregister_check(request.check_id))
+
+    @answers(Maintain)
+    async def maintain(self, request: Maintain) -> int:
+        """Start or end the maintenance of a service or of the node."""
+        self.local.maintain(request.service_id, request.reason if request.enable else None)
+        return await self._publish(request.service_id)
+
+    @answers(LocalService)
+    async def service(self, request: LocalService) -> Service | None:
+        """Return a service, after waiting for a change if the request asks for that."""
+        service_id, known = request.service_id, request.unlike
+        with trio.move_on_after(request.wait):
+            while (one := self.local.service(service_id)) and known in (one, public_service(one)):
+                await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
+        return self.local.service(service_id)
+
+    @answers(LocalServices)
+    async def services(self, _request: LocalServices) -> tuple[Service, ...]:
+        """Return all services by ID."""
+        return tuple(service for _, service in sorted(self.local.services.items()))
+
+    @answers(LocalChecks)
+    async def checks(self, _request: LocalChecks) -> tuple[LocalCheck, ...]:
+        """Return all checks by ID."""
+        return self.local.entries()
+
+    @answers(Report)
+    async def report_ttl(self, request: Report) -> None:
+        """Take a report to one TTL check; raise `NotRegistered` if it does not exist."""
+        if not isinstance(self.local.run(request.check_id).check, TtlCheck):
+            raise NotRegistered(f"check {request.check_id!r} is not a TTL check; nothing changed")
+        self.report(request.check_id, request.status, request.output)
+
+    @answers(Heartbeat)
+    async def heartbeat(self, request: Heartbeat) -> None:
+        """Take a report to all TTL checks of a service; raise `NotRegistered` if it has none."""
+        checks = self.local.ttl_checks(request.service_id)
+        if not checks:
+            raise NotRegistered(
+                f"service {request.service_id!r} has no TTL check that could take a heartbeat; "
+                f"nothing changed"
+            )
+        for check_id in checks:
+            self.report(check_id, request.status, request.output)
+
+    # Checks.
+
+    def report(self, check_id: str, status: Status, output: str) -> None:
+        """Take the result of a check; raise `NotRegistered` if it does not exist."""
+        if self.local.report(check_id, status, output, now=trio.current_time()):
+            self._log_status(check_id)
+            self._wakeup.set()
+            self._deadlines_changed()
+        elif self.local.run(check_id).has_new_reason(now=trio.current_time()):
+            self._log_status(check_id)
+
+    async def wait_checks(self) -> list[str]:
+        """Return the IDs of checks to run, or to stop, that changed since the last call."""
+        while not self.local.redefined:
+            await self._checks_wakeup.wait()
+        found = list(self.local.redefined)
+        self.local.redefined.clear()
+        return found
+
+    async def look(
+        self, node: str, check_id: str, *, after: int | None, wait: float
+    ) -> Reply[NodeView | None]:
+        """Read a node (empty: this one) with the token of a check's service; see `Read`."""
+        name = node or self.local.node.name
+        token = self.local.registrations[self.local.owner(check_id)].token
+        return await self._ask(GetNode(name, after=after, wait=wait, acl_token=token))
+
+    def _log_status(self, check_id: str) -> None:
+        """Log the new status of a check with the output that explains it."""
+        check = self.local.run(check_id)
+        status, output = check.state.status, check.state.output
+        check.logged = output, trio.current_time()
+        level = logging.INFO if status is Status.PASSING else logging.WARNING
+        what = self.local.owner(check_id) or f"node {self.local.node.name}"
+        line = " ".join(output[:1000].split())
+        log.log(level, "%s is %s: check %r: %s", what, status.value, check_id, line)
+
+    # Agreement with the catalog.
+
+    async def run(self) -> None:
+        """Write changes to the catalog, and compare everything now and then, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._disk.run)
+            nursery.start_soon(self._run_expiry)
+            while self.publisher is None or not self.publisher.serverless:
+                self._wakeup = trio.Event()
+                await self._run_round(trio.current_time())
+                with trio.move_on_at(self._compare_at):
+                    await self._wakeup.wait()
+
+    async def _run_expiry(self) -> None:
+        """Expire checks in time, also while a write waits for the servers."""
+        forget_at = self._started + RESUME_SECONDS
+        while True:
+            if trio.current_time() >= forget_at:
+                self.local.forget_results()
+                forget_at = inf
+            await self._expire(trio.current_time())
+            with trio.move_on_at(min(self.local.deadline, forget_at)) as self._next_expiry:
+                await trio.sleep_forever()
+
+    def _deadlines_changed(self) -> None:
+        if self.local.deadline < self._next_expiry.deadline:  # noqa: PLR1730 - setting is slow
+            self._next_expiry.deadline = self.local.deadline
+
+    async def follow(self, agents: KnownAgents) -> None:
+        """Compare everything soon after a server has joined: it may lack what others had."""
+        while True:
+            known = agents.servers.keys()
+            await agents.wait_change()
+            if agents.servers.keys() - known:
+                soon = trio.current_time() + self._pace.after_server(self._agents())
+                self._compare_at = min(self._compare_at, soon)
+                self._wakeup.set()
+
+    async def clear(self) -> None:
+        """Remove this node's services from the catalog; they stay on the agent's disk."""
+        self._disk.record = None
+        for service_id in self.local.services:
+            self.local.deregister(service_id)
+        await self.flush()
+
+    async def flush(self) -> int:
+        """Return the index at which the catalog has all changes made until now; write if needed.
+
+        Errors of the request to the servers are raised. The changes are then written later.
+        """
+        await self._writes.commit()
+        return self._index
+
+    async def _expire(self, now: float) -> None:
+        expired, removed = self.local.expire(now=now)
+        for check_id in expired:
+            self._log_status(check_id)
+        for service_id in removed:
+            log.warning("service %r was critical for too long; it is removed", service_id)
+            self._registrations_changed(service_id)
+        if removed:
+            try:
+                await self._disk.save()
+            except CatalogError as error:
+                log.error("%s", error)  # noqa: TRY400 - the text says everything
+        if expired or removed:
+            self._wakeup.set()
+
+    async def _run_round(self, now: float) -> None:
+        """Write what changed, or compare everything if it is time to."""
+        everything = self._compare_all = now >= self._compare_at
+        outputs = self._compare_outputs = everything and now >= self._outputs_at
+        try:
+            await self.flush()
+        except CatalogError as error:
+            level = logging.INFO if now < self._started + RETURN_SECONDS else logging.WARNING
+            log.log(level, "changes on this node do not reach the catalog: %s", error)
+            self._compare_at = trio.current_time() + self._pace.next_attempt(self._agents())
+            return
+        if everything:
+            if outputs:
+                self._outputs_at = now + self._pace.next_outputs()
+            self._compare_at = now + self._pace.next_full(self._agents())
+            if now < self._started + RETURN_SECONDS:
+                self._compare_at = min(self._compare_at, self._started + RETURN_SECONDS)
+
+    async def _publish(self, key: str) -> int:
+        """Write a changed registration to the disk and to the catalog; return the index.
+
+        Raises the errors of the request to the servers, and `Refused` if the catalog refused this
+        registration.
+        """
+        self._registrations_changed(key)
+        try:
+            published = None if self.publisher is None else await self.publisher.publish(key)
+            await self._disk.save()
+            if published is not None:
+                self._wakeup.set()  # the servers may have an earlier registration with this ID
+                return published
+            index = await self.flush()
+        except BaseException as error:
+            self._wakeup.set()  # `run` writes it later
+            if isinstance(error, NoLeader | NoServers):
+                why = str(error).removesuffix("; nothing was written")
+                error.args = (f"{why}; the agent keeps the change, and publishes it when it can",)
+            raise
+        if key in self._errors:
+            self._wakeup.set()  # the caller may undo its change, which `run` then writes
+            raise self._errors[key]
+        return index
+
+    def _registrations_changed(self, key: str) -> None:
+        self._disk.version += 1
+        self._deadlines_changed()
+        if key in self._service_wakeups:
+            self._service_wakeups.pop(key).set()
+        if self.local.redefined:
+            self._checks_wakeup.set()
+            self._checks_wakeup = trio.Event()
+
+    async def _sync(self) -> None:
+        """Write the changed registrations, or everything that differs after reading the catalog."""
+        everything, outputs = self._compare_all, self._compare_outputs
+        if everything or self._read_again:
+            self._stored, self._read_again = None, False
+        if (everything or self.local.changed) and not await self._sync_once(outputs=outputs):
+            # Others may have changed this node in the catalog, or removed it: compare it anew.
+            await self._sync_once(outputs=outputs)
+        if everything:
+            self._compare_all = self._compare_outputs = False
+
+    async def _sync_once(self, *, outputs: bool) -> bool:
+        """Write what differs as far as we know; return false if a command was refused."""
+        local = self.local
+        stored, self._stored = self._stored, None  # after an error it must be read again
+        changed, local.changed = local.changed, {}
+        try:
+            if stored is None:
+                reply = await self._ask(GetNode(local.node.name, replication=RAFT))
+                self._index, stored = reply.index, stored_of(reply.value, local.node.role)
+                unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
+                found = dict.fromkeys((*local.registrations, *(stored or ())))
+                for key in filter(self._may_register_again, unknown):
+                    del found[key]
+                changed = found | changed
+            changes = difference(local, stored, changed, outputs=outputs)
+            written = stored_after(local, stored or {}, changed)
+            errors = await self._submit(changes)
+            if stored is None and NODE in errors:  # without access to it, nothing is removed
+                errors |= dict.fromkeys(changed.keys() - local.registrations.keys(), errors[NODE])
+        except BaseException:
+            local.changed = changed | local.changed
+            raise
+        for key in changed:
+            self._errors.pop(key, None)
+        self._errors |= errors
+        if errors:
+            return False
+        stored = stored or {}
+        for key in changed:
+            stored.pop(key, None)
+        stored.update(written)
+        self._stored = stored
+        return True
+
+    def _may_register_again(self, service_id: str) -> bool:
+        """Return true if a program may register this unknown service again in a moment.
+
+        Removing it from the catalog before that would end the sessions that depend on its checks.
+        """
+        if trio.current_time() >= self._started + RETURN_SECONDS:
+            return False
+        return self._disk.record is None or service_id in self._returning
+
+    async def _submit(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
+        """Write commands; return the errors by registration."""
+        known = self.local.registrations
+        tokens = {key: known[key].token for key, _ in changes if key in known}
+        index, errors = await write_batches(self._ask, changes, tokens)
+        self._index = max(self._index, index)
+        for key in errors.keys() - self._errors.keys():
+            log.warning("the catalog does not have %r: %s", key or "the node", errors[key])
+        return errors

@@ -1,0 +1,116 @@
+"""Runs the health checks of this agent, each once in its interval.
+
+`catalog.features.local.probes` has the probes, and `catalog.features.local.health` the rules that
+turn their results into a status. The first probe of a check comes after a random part of its
+interval, so that checks that were registered together do not run together. Checks do not wait for
+each other: each has one probe at a time, which ends within its timeout.
+
+An alias check has no probe. It waits for changes of the service or node that it stands for.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+from typing import Final, TypeAlias
+
+import trio
+
+from catalog.errors import CatalogError, NotRegistered
+from catalog.features.local import probes
+from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.local.probes import PROBES, Result
+from catalog.features.services.checks import (
+    AliasCheck,
+    Probe,
+    ScriptCheck,
+    Status,
+    worst,
+)
+from catalog.values.model import NodeView
+
+ALIAS_SECONDS: Final = 60.0
+"""The time that an alias check waits for a change before it asks again."""
+RETRY_SECONDS: Final = 5.0
+"""The longest pause of an alias check after an error."""
+
+ActiveCheck: TypeAlias = Probe | AliasCheck
+
+
+class CheckRunner:
+    """Runs the checks that are registered with this agent."""
+
+    def __init__(self, anti_entropy: AntiEntropy, *, random: Random, scripts: bool = False) -> None:
+        self._anti_entropy = anti_entropy
+        self._random = random
+        self._scripts = scripts
+        """True if script checks may run. Any client that registers one can then run any program."""
+        self._clients = probes.Clients()
+
+    async def run(self) -> None:
+        """Run the registered checks until cancelled."""
+        running: dict[str, tuple[ActiveCheck, trio.CancelScope]] = {}
+        local = self._anti_entropy.local
+        async with self._clients.closing(), trio.open_nursery() as nursery:
+            while True:
+                for check_id in await self._anti_entropy.wait_checks():
+                    check = local.definition(check_id)
+                    if check_id in running:
+                        if running[check_id][0] == check:
+                            continue  # the service was registered again
+                        running.pop(check_id)[1].cancel()
+                    if isinstance(check, ActiveCheck):
+                        running[check_id] = check, trio.CancelScope()
+                        nursery.start_soon(self._repeat, check_id, *running[check_id])
+
+    async def _repeat(self, check_id: str, check: ActiveCheck, scope: trio.CancelScope) -> None:
+        with scope, suppress(NotRegistered):  # it may be removed during a probe
+            if isinstance(check, AliasCheck):
+                await self._follow(check_id, check)
+                return
+            due = trio.current_time() + self._random.random() * check.interval
+            while True:
+                await trio.sleep_until(due)
+                self._anti_entropy.report(check_id, *await self.probe(check))
+                due = max(due + check.interval, trio.current_time())
+
+    async def probe(self, check: Probe) -> Result:
+        """Run one probe, and return its result."""
+        with trio.move_on_after(check.timeout):
+            if isinstance(check, ScriptCheck) and not self._scripts:
+                await trio.lowlevel.checkpoint()
+                return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
+            try:
+                return await PROBES[type(check)](check, self._clients)
+            except Exception as error:  # noqa: BLE001 - no response of a service may stop the agent
+                return Status.CRITICAL, f"the probe failed: {error!r}"
+        return Status.CRITICAL, f"no answer within {check.timeout:g} s"
+
+    async def _follow(self, check_id: str, check: AliasCheck) -> None:
+        """Report the status of an alias check's target whenever it changes."""
+        after: int | None = None
+        while True:
+            try:
+                reply = await self._anti_entropy.look(
+                    check.node, check_id, after=after, wait=ALIAS_SECONDS
+                )
+            except CatalogError:
+                await trio.sleep(RETRY_SECONDS * self._random.uniform(0.5, 1.0))
+                continue
+            after = reply.index
+            self._anti_entropy.report(check_id, *alias_result(check, reply.value, check_id))
+
+
+def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Result:
+    """Return the result of an alias check, given its target's node."""
+    what = f"service {check.service_id!r}" if check.service_id else "the node"
+    if view is None:
+        return Status.CRITICAL, f"{what}: its node is not in the catalog"
+    states = [*view.checks, *(() if view.health is None else (view.health,))]
+    if check.service_id:
+        found = [one for one in view.instances if one.service.id == check.service_id]
+        if not found:
+            return Status.CRITICAL, f"{what} is not in the catalog"
+        states += found[0].checks
+    status = worst(state.status for state in states if state.id != check_id)
+    return status, f"{what} is {status.value}"

@@ -1,0 +1,174 @@
+"""Requests about the services and checks that are registered with the agent that is asked."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+from attrs import field, frozen
+from attrs.validators import instance_of
+
+from catalog.features.acl.commands import of_service
+from catalog.features.services.checks import Check
+from catalog.limits import (
+    check_interval,
+    check_name,
+    check_optional_name,
+    check_text,
+    clip,
+    seconds,
+)
+from catalog.rpc.needs import FILTERED, READ, WRITE, Facts, Need, Needs
+from catalog.rpc.request import Answerer, Request, request
+from catalog.values.model import CheckState, Service, Status
+
+
+def _needs_to_register(request: Register, facts: Facts) -> list[Need]:
+    """Return the needs for the new name, and for the one that the service had before."""
+    before = facts.service(facts.node, request.service.id)
+    names = dict.fromkeys((request.service.name, before or request.service.name))
+    return [Need("service", WRITE, name) for name in names]
+
+
+def _needs_of_service(request: Any, facts: Facts, *, remove: bool = False) -> tuple[Need, ...]:
+    """Return the need to change a service, or the node; without the service there is none."""
+    name = facts.service(facts.node, request.service_id) if request.service_id else ""
+    return () if name is None else of_service(facts.node, name, remove=remove)
+
+
+def _needs_of_check(request: Any, facts: Facts) -> tuple[Need, ...]:
+    name = facts.check(facts.node, request.check_id)
+    return () if name is None else of_service(facts.node, name)
+
+
+def _needs_to_read(request: LocalService, facts: Facts) -> tuple[Need, ...]:
+    name = facts.service(facts.node, request.service_id)
+    return () if name is None else (Need("service", READ, name),)
+
+
+CHANGE_SERVICE: Final = Needs(_needs_of_service)
+CHANGE_CHECK: Final = Needs(_needs_of_check)
+REMOVE_SERVICE: Final = Needs(partial(_needs_of_service, remove=True))
+
+
+@request(Answerer.AGENT, needs=Needs(_needs_to_register))
+@frozen
+class Register(Request[int]):
+    """Register a service on the agent's node; the result is the index of the log entry."""
+
+    service: Service = field(validator=instance_of(Service))
+    keep: bool = field(default=True, kw_only=True, validator=instance_of(bool))
+    """True if the agent registers the service again after a restart; this needs a `data_dir`."""
+    owner: str = field(default="", kw_only=True, validator=check_optional_name)
+    """The process that registers the service, as a text that sorts by the time of its first
+    registration. A registration does not replace one with a later owner, and `Deregister` with an
+    owner does nothing once the service belongs to another one. Empty: neither rule applies."""
+
+
+@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@frozen
+class Drain(Request[int]):
+    """Start or stop draining a service: it serves its present clients and gets no new ones."""
+
+    service_id: str = field(validator=check_name)
+    terminating: bool = field(default=True, validator=instance_of(bool))
+
+
+@request(Answerer.AGENT, needs=REMOVE_SERVICE)
+@frozen
+class Deregister(Request[int]):
+    """Remove a service from the agent's node."""
+
+    service_id: str = field(validator=check_name)
+    owner: str = field(default="", kw_only=True, validator=check_optional_name)
+    """See `Register.owner`."""
+
+
+@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@frozen
+class Heartbeat(Request[None]):
+    """Report a status to all TTL checks of a service on the agent's node."""
+
+    service_id: str = field(validator=check_name)
+    status: Status = field(default=Status.PASSING, validator=instance_of(Status))
+    output: str = field(default="", converter=clip, validator=check_text)
+
+
+@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@frozen
+class RegisterLocalCheck(Request[int]):
+    """Register a check of the agent's node, or of a service that is registered there."""
+
+    check: Check
+    """It must have an id."""
+    service_id: str = field(default="", validator=check_optional_name)
+    """Empty: the node."""
+
+
+@request(Answerer.AGENT, needs=CHANGE_CHECK)
+@frozen
+class DeregisterLocalCheck(Request[int]):
+    """Remove a check from the agent's node."""
+
+    check_id: str = field(validator=check_name)
+
+
+@request(Answerer.AGENT, needs=CHANGE_CHECK)
+@frozen
+class Report(Request[None]):
+    """Report a status to one TTL check on the agent's node."""
+
+    check_id: str = field(validator=check_name)
+    status: Status = field(default=Status.PASSING, validator=instance_of(Status))
+    output: str = field(default="", converter=clip, validator=check_text)
+
+
+@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@frozen
+class Maintain(Request[int]):
+    """Start or end the maintenance of a service, or of the whole node."""
+
+    service_id: str = field(default="", validator=check_optional_name)
+    """Empty: the node."""
+    enable: bool = field(default=True, validator=instance_of(bool))
+    reason: str = field(default="", converter=clip, validator=check_text)
+
+
+@request(Answerer.AGENT, needs=FILTERED)
+@frozen
+class LocalServices(Request[tuple[Service, ...]]):
+    """List the services that are registered with the agent, by id."""
+
+
+@request(Answerer.AGENT, needs=Needs(_needs_to_read))
+@frozen
+class LocalService(Request[Service | None]):
+    """Return a service that is registered with the agent; `None`: there is none with this id."""
+
+    service_id: str = field(validator=check_text)
+    unlike: Service | None = None
+    """Wait while the service is equal to this one; `None`: do not wait."""
+    wait: float = field(default=10.0, converter=seconds, validator=check_interval)
+    """Wait no longer than this (seconds); then the result is the service as it is."""
+
+    @property
+    def patience(self) -> float:
+        """See `Request.patience`."""
+        return 0.0 if self.unlike is None else self.wait
+
+
+@frozen
+class LocalCheck:
+    """A check that is registered with the agent, with its state."""
+
+    state: CheckState
+    definition: Check | None
+    """`None`: a maintenance check, which nothing runs."""
+    service: Service | None
+    """`None`: a check of the node."""
+
+
+@request(Answerer.AGENT, needs=FILTERED)
+@frozen
+class LocalChecks(Request[tuple[LocalCheck, ...]]):
+    """List the checks that are registered with the agent, by id."""

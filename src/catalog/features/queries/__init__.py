@@ -1,0 +1,1 @@
+"""Prepared queries: lookups that are stored under a name."""

@@ -1,0 +1,106 @@
+"""Execution of prepared queries, with failover to other data centres.
+
+If a query finds no instance in its own data centre, others are asked one after the other until one
+has an instance. They receive the query itself, and need not know it.
+
+A query that waits for a change only waits for changes in its own data centre.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from random import Random
+from typing import Final, TypeVar
+
+import trio
+from attrs import evolve
+
+from catalog.errors import CatalogError
+from catalog.features.queries.values import Failover, QueryResult
+from catalog.requests.reads import ExecuteQuery, Reply, RunQuery
+from catalog.rpc.request import Ask, Request
+from catalog.wan.requests import Datacenter, Datacenters
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+
+TRY_SECONDS_MAX: Final = 2.0
+"""Limit for the answer of one data centre: several round trips around half the world."""
+
+
+async def execute(
+    request: ExecuteQuery,
+    *,
+    here: Ask,
+    anywhere: Ask,
+    datacenter: str,
+    random: Random,
+    token_of: Callable[[str], str] = lambda _query: "",
+) -> Reply[QueryResult | None]:
+    """Execute a prepared query.
+
+    Args:
+        request: the query; its consistency applies in all data centres.
+        here: sends requests to the servers of this data centre.
+        anywhere: sends requests to the data centre that they name.
+        datacenter: the name of this data centre.
+        random: shuffles the instances unless they are sorted by distance.
+        token_of: returns the token of the query with an ID, which results do not contain.
+
+    """
+    reply: Reply[QueryResult | None] = await here(request)
+    if reply.value is None:
+        return reply
+    result = evolve(reply.value, datacenter=datacenter)
+    failover = result.query.service.failover
+    if not result.instances and failover != Failover():
+        known = await _soon(anywhere, Datacenters()) or ()
+        there = RunQuery(
+            result.query.service,
+            consistency=request.consistency,
+            max_stale=request.max_stale,
+            acl_token=token_of(result.query.id) or request.acl_token,
+        )
+        for tried, name in enumerate(candidates(failover, known, datacenter), 1):
+            result = evolve(result, failovers=tried)
+            found = await _soon(anywhere, evolve(there, datacenter=name))
+            if found is not None and found.value:
+                result = evolve(result, instances=found.value, near="", datacenter=name)
+                reply = evolve(reply, age=found.age, known_leader=found.known_leader)
+                break
+    if not result.near:
+        mixed = random.sample(result.instances, len(result.instances))
+        result = evolve(result, instances=tuple(mixed))
+    return evolve(reply, value=result)
+
+
+def candidates(failover: Failover, known: Iterable[Datacenter], here: str) -> list[str]:
+    """Return the data centres to ask, in order.
+
+    Args:
+        failover: the settings of the query.
+        known: all data centres, the nearest first.
+        here: the data centre that has no instance.
+
+    """
+    others = {one.name: one for one in known if one.name != here}
+    wanted = [*list(others)[: failover.nearest_n], *failover.datacenters]
+    return [name for name in dict.fromkeys(wanted) if name in others and _lives(others[name])]
+
+
+def _lives(datacenter: Datacenter) -> bool:
+    """Return whether a server there is alive: waiting for failed ones takes the whole time."""
+    return any(server.member.health.alive for server in datacenter.servers)
+
+
+async def _soon(ask: Ask, request: Request[T]) -> T | None:
+    """Return the result of a request; `None`: there is none in time."""
+    try:
+        with trio.fail_after(TRY_SECONDS_MAX):
+            return await ask(request)
+    except (CatalogError, trio.TooSlowError) as error:
+        where = request.datacenter or "here"
+        log.info("a prepared query goes on without an answer from %s: %s", where, error)
+        return None

@@ -1,0 +1,1 @@
+"""Nodes with their services and checks."""

@@ -1,0 +1,87 @@
+"""The reconciler: while this server leads, it writes to the catalog what gossip knows of the nodes.
+
+`catalog.features.services.reconcile` decides what to write.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+import trio
+from attrs import Factory, define
+
+from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
+from catalog.cluster.members import KnownAgents
+from catalog.features.services.protection import Guard
+from catalog.features.services.reconcile import MemberView, reconcile
+from catalog.rpc.codec import encode
+from catalog.store.replica import Replica
+from catalog.values.commands import DeregisterNode, Operation, batches
+
+log = logging.getLogger("catalog")
+
+
+@define(eq=False)
+class Reconciler:
+    """Makes the catalog agree with gossip while this server leads."""
+
+    _replica: Replica
+    _agents: KnownAgents
+    _interval: float
+    _guard: Guard | None = None
+    """The protection against mass eviction, if it is enabled."""
+    _begun: float = Factory(trio.current_time)
+    _term: int = 0
+    """The term in which the guard was created."""
+
+    async def run(self) -> None:
+        """Reconcile after changes and at intervals, until cancelled."""
+        await repeat_while_leading(
+            self._replica.server, self._reconcile, wait_change=self._agents.wait_change
+        )
+
+    async def _reconcile(self) -> float:
+        await self._replica.barrier()
+        server = self._replica.server
+        members = self._members()
+        operations = reconcile(self._replica.registry, members, leader=server.id)
+        if trio.current_time() - self._begun < GRACE_SECONDS:  # gossip may not know all nodes yet
+            known = self._agents.known
+            operations = tuple(
+                one for one in operations if type(one) is not DeregisterNode or one.node in known
+            )
+        for command in batches(self._guarded(operations, members)):
+            applied = await server.propose(encode(command))
+            if not applied.ok:
+                log.info("reconciliation: %s", applied.detail)
+        return self._interval
+
+    def _guarded(
+        self, operations: Sequence[Operation], members: dict[str, MemberView]
+    ) -> Sequence[Operation]:
+        """Replace evictions if too many nodes failed at once."""
+        if self._guard is None:
+            return operations
+        if self._term != self._replica.server.term:
+            self._term = self._replica.server.term
+            self._guard = Guard(self._guard.share, self._guard.window)
+        frozen = self._guard.frozen
+        nodes = {view.node.name: view for view in self._replica.registry.nodes()}
+        admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())
+        if frozen != self._guard.frozen:
+            log.warning(
+                "%s", "evictions resume" if frozen else "too many nodes failed: evictions freeze"
+            )
+        return admitted
+
+    def _members(self) -> dict[str, MemberView]:
+        members = {}
+        for name, known in self._agents.known.items():
+            if self._agents.cluster.is_foreign(known):
+                continue
+            try:
+                members[name] = known.to_view()
+            except (TypeError, ValueError) as error:
+                log.warning("ignoring member %r: its metadata is invalid: %s", name, error)
+        return members

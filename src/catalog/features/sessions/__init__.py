@@ -1,0 +1,1 @@
+"""Sessions, their expiry, and the locks that depend on them."""

@@ -1,0 +1,99 @@
+"""Expiry: the leader ends the sessions whose TTL is over.
+
+`catalog.features.sessions.leases` decides which. A new leader gives each session its full time
+again.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Final
+
+import trio
+
+from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.features.history.values import RecordExpiry
+from catalog.features.sessions.leases import SessionClock
+from catalog.requests.writes import RenewSession
+from catalog.rpc.codec import encode
+from catalog.rpc.request import answers
+from catalog.store.replica import Replica
+from catalog.values.commands import DestroySession, batches
+from catalog.values.keys import Session
+
+log = logging.getLogger("catalog")
+
+COLLECT_SECONDS: Final = 0.1
+"""New sessions are noticed together, because thousands may come at once."""
+RECORDED_MAX: Final = 64
+"""Locks that expire together and get an event with this cause in the history."""
+
+
+class Expiry:
+    """Ends sessions, and renews them, while this server leads."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._clock = SessionClock()
+        self._term = 0
+        """The term in which the clock was started."""
+
+    async def run(self) -> None:
+        """End sessions when their time is over, until cancelled."""
+        await repeat_while_leading(
+            self._replica.server,
+            self._end_expired,
+            wait_change=lambda: self._replica.registry.wait_change(("sessions", "")),
+            collect=COLLECT_SECONDS,
+        )
+
+    @answers(RenewSession)
+    async def renew(self, request: RenewSession) -> Session | None:
+        """Keep a session alive for another TTL; `None`: it is unknown or has expired."""
+        session_id = request.session
+        check_leader(self._replica.server)
+        await self._begin()
+        await self._replica.barrier()  # the session may be new
+        session = self._replica.registry.session(session_id)
+        if session is None or session.ttl is None:
+            return session
+        if self._clock.renew(session_id, now=trio.current_time()):
+            return session
+        self._follow()
+        return session if self._clock.renew(session_id, now=trio.current_time()) else None
+
+    async def remaining(self) -> dict[str, float]:
+        """Return the seconds until each session with a TTL expires, by ID."""
+        await self._begin()
+        self._follow()
+        return self._clock.remaining(now=trio.current_time())
+
+    async def _end_expired(self) -> float:
+        """End what has expired; return the seconds until the next session may expire."""
+        await self._begin()
+        self._follow()
+        expired = self._clock.expired(now=trio.current_time())
+        tables = self._replica.registry.tables
+        lost = [
+            RecordExpiry(key, session.node, session.ttl or 0.0)
+            for session in filter(None, map(tables.sessions.get, expired))
+            for key in tables.keys.held(session.id)
+        ]
+        for command in batches(map(DestroySession, expired)):
+            await self._replica.server.propose(encode(command))
+        if lost:
+            await self._replica.server.propose_many([encode(one) for one in lost[:RECORDED_MAX]])
+        if expired:
+            log.info("%d sessions expired", len(expired))
+        return max(0.0, self._clock.deadline - trio.current_time())
+
+    async def _begin(self) -> None:
+        """Start a new clock in each term as leader, once the replica is up to date."""
+        term = self._replica.server.term
+        if self._term != term:
+            await self._replica.barrier()
+            self._clock, self._term = SessionClock(), term
+            self._follow()
+
+    def _follow(self) -> None:
+        self._clock.follow(self._replica.registry.sessions(), now=trio.current_time())

@@ -1,0 +1,55 @@
+"""Wrappers for held locks and sessions, shared by `catalog.aio` and `catalog.blocking`."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.features.sessions.locks import Held, Lease, LiveSession
+from catalog.values.keys import FencingToken
+from quorumkit.bridge.callers import C, Facade
+from quorumkit.bridge.portal import Ended
+
+L = TypeVar("L", bound=Lease)
+
+
+class LeaseFacade(Facade[C, L]):
+    """A lock or session that the servers can revoke before its `with` block ends."""
+
+    @property
+    def lost(self) -> str:
+        """The reason for the loss; empty if nothing was lost."""
+        return self.inner.lost
+
+    def check(self) -> None:
+        """Raise `SessionLost` after a loss. Call it before each step that needs the lock."""
+        if self.inner.lost:
+            raise SessionLost(self.inner.lost)
+
+
+class HeldFacade(LeaseFacade[C, Held]):
+    """A held key; see `Held`."""
+
+    @property
+    def key(self) -> str:
+        """The name of the key."""
+        return self.inner.key
+
+    @property
+    def token(self) -> FencingToken:
+        """See `Held.token`."""
+        return self.inner.token
+
+
+class SessionFacade(LeaseFacade[C, LiveSession]):
+    """A session that is renewed; see `LiveSession`."""
+
+    @property
+    def id(self) -> str:
+        """See `LiveSession.id`."""
+        return self.inner.id
+
+
+def ended(error: Ended) -> CatalogError:
+    """Return the error for a call that was running, or came, when the connection ended."""
+    return Indeterminate(str(error)) if error.in_doubt else NoServers(str(error))

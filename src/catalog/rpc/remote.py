@@ -1,0 +1,162 @@
+"""The client of an agent in another process.
+
+Requests about the agent itself (registrations, heartbeats, members, info) go to that agent only.
+All others can be answered by any agent. So if this one does not respond, the client asks the
+servers that it has learned of, and subscriptions continue there.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from math import inf
+from random import Random
+from typing import Final, TypeVar
+
+import trio
+
+from catalog.api import Catalog
+from catalog.config.addresses import parse_address
+from catalog.config.tls import Trust
+from catalog.errors import CatalogError, NoServers, PermissionDenied
+from catalog.requests.agent import Info, MemberHealth, Members
+from catalog.rpc.codec import unpacked
+from catalog.rpc.connections import SocketConnections, open_connections
+from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
+from catalog.rpc.request import Answerer, Request
+from catalog.unchecked import replaced
+from catalog.values.model import Role
+from quorumkit.addresses import Address
+from quorumkit.nursery import background_tasks
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+
+HOLD_SECONDS: Final = 7.0
+WATCH_SECONDS: Final = 10.0
+"""Time between two polls of the agent. A closed connection is noticed immediately."""
+RETRY_SECONDS: Final = 0.5
+"""Time between two polls of an agent that does not respond."""
+LEARN_SECONDS: Final = 60.0
+"""Time between two requests for the list of servers."""
+
+
+class Client(Catalog):
+    """A connection to an agent in another process; made by `connect`."""
+
+    def __init__(
+        self,
+        connections: SocketConnections,
+        home: Address,
+        nursery: trio.Nursery,
+        *,
+        hold: float,
+        token: str = "",
+    ) -> None:
+        self._token = token
+        self._random = Random()
+        self._nursery = nursery
+        self._servers: list[Address] = []
+        self._connections = connections
+        self._address = home
+        self._restarted = trio.Event()
+        self._home = Forwarder(connections, lambda: [home], hold=hold, random=self._random)
+        self._anyone = Forwarder(
+            connections,
+            lambda: [home, *(one for one in self._servers if one != home)],
+            hold=hold,
+            random=self._random,
+        )
+
+    async def ask(self, request: Request[T]) -> T:
+        """See `Catalog.ask`."""
+        if self._token and not request.acl_token:
+            request = replaced(request, acl_token=self._token)
+        route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
+        answer: T = unpacked(await route.ask(request))
+        return answer
+
+    async def _wait_restart(self) -> None:
+        """See `ContextManagers._wait_restart`."""
+        await self._restarted.wait()
+
+    async def watch_agent(self) -> None:
+        """Notice restarts of the agent, and learn which servers there are, until cancelled."""
+        instance, learn_at = "", -inf
+        while True:
+            try:
+                info = unpacked(await self._home.ask(Info(), hold=0.0))
+                if instance not in ("", info.instance):
+                    self._restarted.set()
+                    self._restarted = trio.Event()
+                instance = info.instance
+                if trio.current_time() >= learn_at:
+                    await self._learn_servers()
+                    learn_at = trio.current_time() + LEARN_SECONDS
+            except CatalogError as error:
+                log.info("the agent does not respond: %s", error)
+                learn_at = -inf
+                await trio.sleep(RETRY_SECONDS)
+            else:
+                with trio.move_on_after(WATCH_SECONDS):
+                    await self._connections.wait_end(self._address)
+
+    async def _learn_servers(self) -> None:
+        try:
+            members = unpacked(await self._home.ask(Members(acl_token=self._token)))
+        except PermissionDenied:
+            return  # the user's own requests report the error
+        servers = [
+            parse_address(member.address)
+            for member in members
+            if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
+        ]
+        self._servers = shuffled(servers, self._random)
+
+
+@asynccontextmanager
+async def connect(
+    address: str,
+    *,
+    cluster: str | None = None,
+    hold: float = HOLD_SECONDS,
+    trust: Trust | None = None,
+    token: str = "",
+    wait: bool = False,
+) -> AsyncIterator[Client]:
+    """Talk to the agent at `address` for as long as the block lasts.
+
+    Args:
+        address: `host:port` of any agent.
+        cluster: refuse an agent of another cluster; `None`: accept any cluster.
+        hold: for how many seconds a request is tried while no agent can be reached.
+        trust: the certificates for TLS, if the agents use it.
+        token: the secret of an access token, if the agents use them; see docs/access-control.md.
+        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
+            Without this, the first connection fails at once.
+
+    Raises:
+        ConfigError: `address` is not `host:port`.
+        NoServers: no agent of `cluster` answers at this address.
+
+    """
+    home = parse_address(address)
+    async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
+        await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
+        async with background_tasks() as nursery:
+            client = Client(connections, home, nursery, hold=hold, token=token)
+            nursery.start_soon(client.watch_agent)
+            yield client
+
+
+async def _reach(connections: SocketConnections, address: Address, budget: RetryBudget) -> None:
+    """Make the first connection; an agent that refuses the handshake is not tried again."""
+    while True:
+        try:
+            return await connections.check(address)
+        except NoServers as error:
+            if not isinstance(error.__cause__, OSError | trio.TooSlowError):
+                raise
+            await budget.pause(error)

@@ -1,0 +1,201 @@
+"""Declarations of requests, and the table of all of them.
+
+A request is an immutable value. Its class declares everything that the rest of the package needs to
+know about it: the fields, the type of the result, who answers it, and who may send it. One
+declaration is enough:
+
+    @request(Answerer.LEADER, repeatable=False, needs=need("operator", WRITE))
+    @frozen
+    class RemovePeer(Request[int]):
+        \"\"\"Remove a server from the Raft configuration; the result is the new one's index.\"\"\"
+
+        name: str = field(validator=check_name)
+
+The method that answers the request is marked with `@answers(RemovePeer)`.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
+from types import NoneType
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeVar, get_args, get_origin
+
+from attrs import field, frozen
+
+from catalog.limits import check_optional_name
+from catalog.rpc.needs import OPEN, Needs
+
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+C = TypeVar("C", bound="type[Request[Any]]")
+S = TypeVar("S")
+R = TypeVar("R")
+
+
+class Answerer(enum.Enum):
+    """The agents that can answer a request."""
+
+    AGENT = "agent"
+    """Only the agent that receives the request: it concerns this agent's own node or process."""
+    SERVER = "server"
+    """Any server, from its replica of the catalog."""
+    LEADER = "leader"
+    """The Raft leader; the other servers forward the request to it."""
+    WAN = "wan"
+    """A server that is a member of the WAN gossip pool."""
+
+
+@frozen
+class Request(Generic[T_co]):
+    """A request to an agent; `T_co` is the type of the result."""
+
+    RESULT: ClassVar[Any] = None
+    """The type of the result, for decoding."""
+    ANSWERER: ClassVar[Answerer] = Answerer.SERVER
+    ANY_DATACENTER: ClassVar[bool] = True
+    """True if the request can be forwarded to another data centre."""
+    REPEATABLE: ClassVar[bool] = True
+    """True if the request can be sent again after a connection was lost: doing it twice has the
+    same effect as doing it once."""
+
+    NEEDS: ClassVar[Needs] = OPEN
+    """The permissions that the sender's token needs; see `catalog.rpc.needs`."""
+
+    datacenter: str = field(default="", kw_only=True, validator=check_optional_name)
+    """The data centre that answers the request; empty: that of the agent that receives it."""
+
+    acl_token: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
+    """The secret of the sender's token; empty: the anonymous token. It is only encoded if it is
+    given, so that log entries and agents of earlier versions know the other requests."""
+
+    forwarded_for: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
+    """For the audit log: each agent that has one appends its caller's address, after a space."""
+
+    @property
+    def patience(self) -> float:
+        """Seconds for which the request may wait for a change before it is answered."""
+        return 0.0
+
+
+class Blocking:
+    """Adds `patience` to a request with the fields `after` and `wait` (a blocking query)."""
+
+    __slots__ = ()
+    after: int | None
+    wait: float
+
+    @property
+    def patience(self) -> float:
+        """See `Request.patience`."""
+        return 0.0 if self.after is None else self.wait
+
+
+Push: TypeAlias = Callable[[Any], Awaitable[None]]
+"""Takes a partial result, which is `Packed` if another agent has sent it. If the call is
+cancelled, the result was not taken."""
+
+PUSHES_MAX: Final = 256
+"""The partial results of one request. This limits what can wait for a slow caller."""
+
+
+class Streaming:
+    """Marks a request whose handler may send partial results before it returns the last one.
+
+    They have the type of the result, and arrive in order. The field `push` is not encoded: each
+    agent on the way replaces it by a function that writes to its caller's connection.
+    """
+
+    __slots__ = ()
+    push: Push | None
+
+
+class Ask(Protocol):
+    """A function that sends a request to an agent that can answer it."""
+
+    async def __call__(self, request: Request[T], /) -> T:
+        """Return the result."""
+
+
+CALLER_ADDRESS: Final[ContextVar[str]] = ContextVar("CALLER_ADDRESS", default="")
+"""The address from which the present task was asked; empty: the agent itself. Interfaces set it for
+each connection."""
+
+REQUESTS: Final[dict[str, type[Request[Any]]]] = {}
+"""All requests by name. The name of the class is also the name on the wire."""
+
+
+def request(
+    answerer: Answerer = Answerer.SERVER,
+    *,
+    needs: Needs,
+    any_datacenter: bool | None = None,
+    repeatable: bool = True,
+) -> Callable[[C], C]:
+    """Declare a class as a request and add it to `REQUESTS`.
+
+    Args:
+        answerer: the agents that can answer it.
+        needs: see `Request.NEEDS`. There is no default: a request without a declared permission
+            cannot be added.
+        any_datacenter: see `Request.ANY_DATACENTER`; by default true unless only the receiving
+            agent can answer.
+        repeatable: see `Request.REPEATABLE`.
+
+    """
+
+    def declare(cls: C) -> C:
+        cls.RESULT = _result_of(cls)
+        cls.ANSWERER = answerer
+        cls.NEEDS = needs
+        cls.ANY_DATACENTER = (
+            answerer is not Answerer.AGENT if any_datacenter is None else any_datacenter
+        )
+        cls.REPEATABLE = repeatable
+        REQUESTS[cls.__name__] = cls
+        return cls
+
+    return declare
+
+
+def _result_of(cls: type) -> Any:
+    """Return X for a subclass of `Request[X]`, also through a generic class between them."""
+    for base in getattr(cls, "__orig_bases__", ()):
+        origin = get_origin(base)
+        if isinstance(origin, type) and issubclass(origin, Request):
+            (argument,) = get_args(base)
+            if origin is not Request:
+                return _result_of(origin)[argument]
+            return None if argument is NoneType else argument
+    raise TypeError(f"{cls.__name__} must derive from Request[...]")
+
+
+Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
+"""Answers requests of one type."""
+
+
+def answers(
+    *kinds: type[Request[T]],
+) -> Callable[[Callable[[S, R], Awaitable[T]]], Callable[[S, R], Awaitable[T]]]:
+    """Mark the method that answers requests of these types; `handlers_of` finds it."""
+
+    def mark(method: Callable[[S, R], Awaitable[T]]) -> Callable[[S, R], Awaitable[T]]:
+        method.__dict__["answers"] = kinds
+        return method
+
+    return mark
+
+
+def handlers_of(*components: object) -> Mapping[type[Request[Any]], Handler]:
+    """Return the methods of these objects that are marked with `answers`, by request type.
+
+    `None` stands for a component that this agent does not have.
+    """
+    return {
+        kind: getattr(component, name)
+        for component in components
+        for cls in type(component).__mro__
+        for name, method in vars(cls).items()
+        for kind in getattr(method, "answers", ())
+    }

@@ -1,0 +1,83 @@
+"""Values that are made and changed without their converters and validators.
+
+A value is validated once: when a user makes it, or when a request arrives. What was accepted then
+is in the log, in snapshots and in answers, and must mean the same to every later version, however
+strict its validators are. So whatever reads or changes accepted values uses this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from typing import Any, TypeVar
+
+import attrs
+from cattrs import BaseConverter
+
+from catalog.limits import EMPTY
+
+T = TypeVar("T")
+
+_set = object.__setattr__  # the classes are frozen
+_new = object.__new__
+
+
+def replaced(original: T, /, **changes: object) -> T:
+    """Return a copy of a frozen value with some fields changed, as `attrs.evolve` does."""
+    kind: Any = original.__class__
+    copy: T = _new(kind)
+    for name in _names(kind):
+        _set(copy, name, changes[name] if name in changes else getattr(original, name))
+    return copy
+
+
+@cache
+def _names(kind: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in attrs.fields(kind))
+
+
+def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any], Any]:
+    """Return a cattrs hook that reads values of an attrs class from maps.
+
+    A field that is missing gets its default: encodings omit it then, and later versions can add
+    fields. An unknown field is an error: skipping it would give replicas of two versions different
+    states.
+    """
+    hooks: dict[str, tuple[Callable[[Any, Any], Any], Any]] = {}
+    defaults: list[tuple[str, Any, Callable[[Any], Any] | None]] = []
+    """The names of fields with their defaults, or the functions that make these."""
+
+    def structure(data: Any, _: Any) -> Any:
+        if not hooks:  # not earlier: a class may refer to itself
+            for field in attrs.fields(attrs.resolve_types(kind)):
+                if field.init:  # the others are not encoded
+                    hooks[field.name] = converter.get_structure_hook(field.type), field.type
+                defaults.append((field.name, *_default_of(field)))
+        value: Any = _new(kind)
+        for name, plain in data.items():
+            hook, type_ = hooks[name]
+            _set(value, name, plain if plain.__class__ is type_ else hook(plain, type_))
+        if len(data) < len(defaults):
+            for name, default, make in defaults:
+                if name not in data:
+                    _set(value, name, default if make is None else make(value))
+        return value
+
+    return structure
+
+
+def _default_of(field: attrs.Attribute[Any]) -> tuple[Any, Callable[[Any], Any] | None]:
+    """Return the default of a field, or a function that makes it for a value."""
+    default: Any = field.default
+    if default is attrs.NOTHING:
+
+        def refuse(_: object) -> None:
+            raise TypeError(f"{field.name} is missing")
+
+        return None, refuse
+    factory = getattr(default, "factory", None)  # of an `attrs.Factory`
+    if factory is dict:
+        return EMPTY, None
+    if factory is None or default.takes_self:
+        return default, factory
+    return None, lambda _: factory()

@@ -1,0 +1,1 @@
+"""Subscriptions: feeds of changes from the servers to a local cache."""

@@ -1,0 +1,29 @@
+"""The autopilot's rules as values."""
+
+from __future__ import annotations
+
+import pytest
+
+from catalog.cluster.autopilot_config import Rules
+
+
+@pytest.mark.parametrize(
+    "nonsense",
+    [
+        {"interval": 0},
+        {"contact_seconds_max": -1.0},
+        {"stable_seconds": "10"},
+        {"trailing_entries_max": 2.5},
+        {"voters_min": -1},
+        {"remove_lost": "yes"},
+    ],
+)
+def test_invalid_rules_are_named(nonsense):
+    """The constructor's error names the field."""
+    with pytest.raises((TypeError, ValueError), match=next(iter(nonsense))):
+        Rules(**nonsense)
+
+
+def test_whole_seconds_are_seconds_like_others():
+    """A replica must decode a value that equals the written one."""
+    assert isinstance(Rules(stable_seconds=30).stable_seconds, float)

@@ -1,0 +1,218 @@
+"""Servers that come, are lost, come back without a disk, or leave: the cluster follows."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import trio
+from attrs import evolve
+
+from catalog import Agent, NoLeader, Unavailable
+from catalog.cluster.autopilot_config import Rules
+from catalog.cluster.operator import Health, Join, Peers, RemovePeer, TransferLeadership
+from catalog.requests.agent import ForceLeave
+from catalog.requests.reads import Consistency, Nodes
+
+PATIENCE = 40.0
+RULES = Rules(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
+
+
+async def voters_of(agent: Agent) -> list[str]:
+    """Return the names of the voters, as an agent says."""
+    report = await agent.ask(Peers())
+    return [peer.name for peer in report.peers if peer.voter]
+
+
+async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one(
+    agents, eventually
+):
+    """The cluster keeps its three voters, and loses no write."""
+    servers = await agents.start_three(autopilot=RULES)
+    await servers["s1"].put("key", b"before")
+    fourth = await agents.start_server("s4", join=[servers["s1"].address], autopilot=RULES)
+
+    async def votes() -> bool:
+        return ["s1", "s2", "s3", "s4"] == await voters_of(fourth)
+
+    await eventually(votes)
+    assert b"before" == (await fourth.get("key")).value
+    await agents.crash("s3")
+
+    async def is_removed() -> bool:
+        return ["s1", "s2", "s4"] == await voters_of(fourth)
+
+    await eventually(is_removed)
+    await agents.crash("s2")
+    await servers["s1"].put("key", b"two of three")
+
+    async def is_seen_as_lost() -> bool:
+        report = await fourth.ask(Health())
+        lost = [one.name for one in report.servers if one.standing == "lost" and one.voter]
+        return ["s2"] == lost and (False, 0) == (report.healthy, report.failure_tolerance)
+
+    await eventually(is_seen_as_lost)
+    assert ["s1", "s2", "s4"] == await voters_of(fourth)  # never below the number that founded it
+
+
+async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(agents, eventually):
+    """Before that the next restart would stop all writes."""
+    rules = evolve(RULES, stable_seconds=3.0)
+    servers = await agents.start_three(autopilot=rules)
+    await agents.crash("s3")
+    shutil.rmtree(agents.directory / "s3")
+    await agents.start_server("s3", join=[servers["s1"].address], autopilot=rules)
+
+    async def is_learning() -> bool:
+        report = await servers["s1"].ask(Health())
+        third = next(one for one in report.servers if one.name == "s3")
+        return bool(third.learner and report.healthy and report.failure_tolerance == 0)
+
+    async def is_well() -> bool:
+        report = await servers["s1"].ask(Health())
+        return bool(report.failure_tolerance == report.tolerance_expected == 1)
+
+    await eventually(is_learning)
+    await eventually(is_well)
+
+
+async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents, eventually):
+    """An operator sees who is missing, and why."""
+    servers = await agents.start_three(autopilot=RULES, hold=0.5)
+    await agents.crash("s2")
+    await agents.crash("s3")
+    first = servers["s1"]
+
+    async def is_seen() -> bool:
+        report = await first.ask(Health(Consistency.STALE))
+        return ["s1"] == [one.name for one in report.servers if one.healthy]
+
+    await eventually(is_seen)
+    with pytest.raises(NoLeader, match=r"for \d+ s; voters: s1, s2, s3; s2 does not respond, s3"):
+        await first.put("key", b"value")
+    peers = (await first.ask(Peers(Consistency.STALE))).peers
+    assert ["s1", "s2", "s3"] == [peer.name for peer in peers if peer.voter]
+    assert -1 == (await first.ask(Health(Consistency.STALE))).failure_tolerance
+
+
+async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventually):
+    """Both the server and the others remember its admission."""
+    first = await agents.start_server("s1", bootstrap_expect=1, autopilot=RULES)
+    settings = {"join": [first.address], "autopilot": RULES}
+    await agents.start_server("s2", **settings)
+
+    async def votes() -> bool:
+        return ["s1", "s2"] == await voters_of(first)
+
+    await eventually(votes)
+    await agents.crash("s2")
+    again = await agents.start_server("s2", **settings)
+    with trio.fail_after(PATIENCE):
+        await again.put("key", b"both are needed")
+    assert ["s1", "s2"] == await voters_of(again)
+
+
+async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, eventually):
+    """It keeps its name, its earlier votes do not count, and it becomes a voter again."""
+    servers = await agents.start_three(autopilot=RULES)
+    leader = await servers["s1"].wait_leader()
+    lost = next(name for name in servers if name != leader)
+    rest = next(server for name, server in servers.items() if name != lost)
+    await rest.put("key", b"value")
+    await agents.crash(lost)
+    again = await agents.start(
+        lost, server=True, bootstrap_expect=3, join=[rest.address], autopilot=RULES
+    )
+
+    async def is_let_in() -> bool:
+        return bool((await again.info())["state"] == "running")
+
+    await eventually(is_let_in)
+
+    async def votes() -> bool:
+        return ["s1", "s2", "s3"] == await voters_of(rest)
+
+    await eventually(votes)
+    found = await again.get("key")
+    assert found is not None
+    assert b"value" == found.value
+
+
+async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually):
+    """Its successor leads before it exits. If it returns, it becomes a voter again."""
+    servers = await agents.start_three(autopilot=RULES)
+    leader = await servers["s1"].wait_leader()
+    rest = next(server for name, server in servers.items() if name != leader)
+    with trio.fail_after(PATIENCE):
+        await servers[leader].leave()
+    assert sorted(set(servers) - {leader}) == await voters_of(rest)
+    await agents.crash(leader)
+    await rest.put("key", b"value")
+    again = await agents.start_server(leader, join=[rest.address], autopilot=RULES)
+
+    async def votes() -> bool:
+        return ["s1", "s2", "s3"] == await voters_of(rest)
+
+    await eventually(votes)
+    found = await again.get("key")
+    assert found is not None
+    assert b"value" == found.value
+
+
+async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents, eventually):
+    """Any agent accepts these requests; an error lists the valid names."""
+    servers = await agents.start_three(autopilot=RULES)
+    client = await agents.start("c1", join=[servers["s2"].address])
+    leader = await client.wait_leader()
+    to = next(name for name in servers if name != leader)
+    assert to == await client.ask(TransferLeadership(to))
+
+    async def leads() -> bool:
+        report = await client.ask(Peers())
+        return [to] == [peer.name for peer in report.peers if peer.leader]
+
+    await eventually(leads)
+    with pytest.raises(ValueError, match="there are: s1, s2, s3"):
+        await client.ask(TransferLeadership("c1"))
+    with pytest.raises(ValueError, match="there are: s1, s2, s3"):
+        await client.ask(RemovePeer("c1"))
+    await agents.crash(leader)
+    await client.ask(RemovePeer(leader))
+    assert leader not in await voters_of(client)
+    assert await client.ask(TransferLeadership()) not in (to, leader)
+
+
+async def test_a_failed_server_is_made_to_leave(agents, eventually):
+    """Its vote and node are removed although only two remain; live servers are refused."""
+    servers = await agents.start_three(autopilot=RULES)
+    client = await agents.start("c1", join=[servers["s1"].address])
+    with pytest.raises(ValueError, match="c1 does not know a failed member 's3'; nothing changed"):
+        await client.ask(ForceLeave("s3"))
+    await agents.crash("s3")
+
+    async def has_left() -> bool:
+        try:
+            await client.ask(ForceLeave("s3"))
+        except ValueError:  # gossip has not noticed yet
+            return False
+        return True
+
+    await eventually(has_left)
+
+    async def is_gone() -> bool:
+        nodes = (await client.ask(Nodes())).value
+        return ["s1", "s2"] == await voters_of(client) and ["c1", "s1", "s2"] == sorted(
+            view.node.name for view in nodes
+        )
+
+    await eventually(is_gone)
+
+
+async def test_a_voters_name_is_not_given_away(agents):
+    """While its owner lives or may come back, a newcomer of that name has to wait."""
+    servers = await agents.start_three(autopilot=RULES)
+    digest = (await servers["s1"].info())["epoch"]
+    with pytest.raises(Unavailable, match="a voter is called 's2'"):
+        await servers["s1"].ask(Join("s2", digest))
+    with pytest.raises(ValueError, match="this is"):
+        await servers["s1"].ask(Join("s9", "another"))

@@ -1,0 +1,80 @@
+"""A server's directory."""
+
+from __future__ import annotations
+
+import pytest
+from attrs import evolve
+
+from catalog.cluster.data_directory import open_data_directory
+from catalog.config.agent import AgentConfig
+from catalog.errors import StartError
+from quorum import MemoryStorage
+from quorum.storage.journal_storage import JournalStorage
+
+
+@pytest.fixture
+def config(tmp_path) -> AgentConfig:
+    """A server with a directory that is not there yet."""
+    return AgentConfig("a", server=True, bootstrap_expect=1, data_dir=tmp_path / "deep" / "data")
+
+
+async def test_a_nonce_is_drawn_once_and_kept(config):
+    """The nonce is durable before it is published."""
+    async with open_data_directory(config) as home:
+        first = home.founding
+        assert first.me.nonce.encode() in (config.data_dir / "bootstrap.json").read_bytes()
+    async with open_data_directory(config) as home:
+        assert first == home.founding
+    async with open_data_directory(evolve(config, data_dir=None)) as home:
+        assert first.me != home.founding.me
+
+
+async def test_the_bootstrap_state_survives_a_restart(config):
+    """The saved state also decides where the log is kept."""
+    async with open_data_directory(config) as home:
+        founding = evolve(home.founding, founders=[home.founding.me], agreed=True)
+        await home.remember(founding)
+        assert isinstance(home.open_storage(), JournalStorage)
+    async with open_data_directory(evolve(config, bootstrap_expect=0)) as home:
+        assert founding == home.founding
+    async with open_data_directory(evolve(config, data_dir=None)) as home:
+        assert isinstance(home.open_storage(), MemoryStorage)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "says"),
+    [
+        (lambda d: (d / "bootstrap.json").write_bytes(b"{"), "is damaged"),
+        (lambda d: (d / "bootstrap.json").unlink(), "is missing"),
+    ],
+    ids=["damaged", "missing"],
+)
+async def test_a_damaged_directory_is_refused_and_unchanged(config, spoil, says):
+    """A server that begins anew in it would have forgotten its votes."""
+    async with open_data_directory(config):
+        (config.data_dir / "raft").mkdir()
+    spoil(config.data_dir)
+    before = sorted(config.data_dir.iterdir())
+    with pytest.raises(StartError, match=says):
+        async with open_data_directory(config):
+            pass
+    assert before == sorted(config.data_dir.iterdir())
+
+
+async def test_an_empty_directory_needs_bootstrap_or_join(config):
+    """A server without data must bootstrap a cluster or join one."""
+    with pytest.raises(StartError, match="how many servers found the cluster"):
+        async with open_data_directory(evolve(config, bootstrap_expect=0)):
+            pass
+    async with open_data_directory(
+        evolve(config, bootstrap_expect=0, join=["127.0.0.1:1"])
+    ) as home:
+        assert "" == home.founding.digest
+
+
+async def test_a_path_that_is_not_a_directory_is_refused(config, tmp_path):
+    """The error includes the operating system's reason."""
+    (tmp_path / "deep").write_bytes(b"")
+    with pytest.raises(StartError, match="cannot be used"):
+        async with open_data_directory(config):
+            pass

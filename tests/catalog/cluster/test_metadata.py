@@ -1,0 +1,52 @@
+"""Tests of the metadata that agents publish by gossip."""
+
+from __future__ import annotations
+
+import pytest
+
+from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog.errors import ProtocolError
+from catalog.requests.agent import Member, MemberHealth
+from catalog.values.model import Node, Role
+
+
+@pytest.mark.parametrize(
+    "metadata",
+    [
+        AgentMetadata(Role.CLIENT, "dc1"),
+        AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}),
+        AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "nonce", "digest", True),
+    ],
+)
+def test_metadata_round_trips(metadata):
+    """Reading inverts writing, and the user's keys never clash with ours."""
+    assert metadata == AgentMetadata.from_meta(metadata.to_meta())
+
+
+@pytest.mark.parametrize(
+    "meta",
+    [
+        {},
+        {"role": "server"},
+        {"role": "king", "dc": "d"},
+        {"role": "server", "dc": "d", "expect": "x"},
+    ],
+)
+def test_foreign_metadata_is_refused(meta):
+    """Not every member of a gossip cluster is an agent."""
+    with pytest.raises(ProtocolError):
+        AgentMetadata.from_meta(meta)
+
+
+def test_one_agent_is_seen_in_three_ways():
+    """The metadata yields a member for users, a catalog node, and input for reconciliation."""
+    said = AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"})
+    known = KnownAgent("a", ("10.0.0.1", 8300), MemberHealth.SUSPECT, said)
+
+    assert known.to_member() == Member(
+        "a", "10.0.0.1:8300", Role.SERVER, "dc2", MemberHealth.SUSPECT, {"rack": "r1"}
+    )
+    assert known.to_node() == Node("a", "10.0.0.1", {"rack": "r1"}, Role.SERVER, "dc2")
+    assert known.to_view().health.alive
+    assert known.alive
+    assert known.server

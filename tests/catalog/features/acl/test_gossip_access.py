@@ -1,0 +1,74 @@
+"""Access control covers services with gossip replication, although no server sees them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from attrs import evolve
+
+from catalog import PermissionDenied, Service, connect
+from catalog.config.access import AccessConfig
+from catalog.errors import TokenNotFound
+from catalog.requests.reads import GossipServices, Lookup, Nodes, Services
+
+ROOT = "root"
+WEB = Service("web", replication="gossip")
+NODES = {"node_prefix": {"": {"policy": "read"}}}
+
+
+@pytest.fixture
+def acl() -> AccessConfig:
+    """Only names that begin with `web` may use gossip."""
+    return AccessConfig(
+        enabled=True, default_policy="deny", initial_management=ROOT, gossip_services=["web*"]
+    )
+
+
+async def test_tokens_decide_who_registers_and_who_reads(agent, agents, acl, make_token):
+    """A client agent checks the tokens itself."""
+    client = await agents.start("c", join=[agent.address], acl=acl)
+    writer, reader, stranger = [
+        client.with_token(await make_token(agent, NODES | {"service": {"web": {"policy": one}}}))
+        for one in ("write", "read", "deny")
+    ]
+    with pytest.raises(PermissionDenied):
+        await reader.register(WEB)
+    await writer.register(WEB)
+
+    for read in (Lookup("web"), Services(), Nodes(), GossipServices()):
+        for caller in (reader, stranger, client):
+            value = (await caller.ask(read)).value
+            assert ("'web'" in repr(getattr(value, "instances", value))) == (caller is reader)
+    with pytest.raises(TokenNotFound):
+        await client.with_token("unknown").ask(Lookup("web", replication="gossip"))
+
+
+async def test_only_the_configured_names_are_accepted_from_gossip(agent, agents, eventually):
+    """An agent that checks no tokens cannot add instances to any other service."""
+    root, database = agent.with_token(ROOT), Service("db", replication="gossip")
+    with pytest.raises(ValueError, match="gossip_services"):
+        await root.register(database)
+    unchecked = await agents.start("c", join=[agent.address])
+    await unchecked.register(database)
+    await unchecked.register(WEB)
+
+    async def has_arrived():
+        return bool((await root.lookup("web")).instances)
+
+    await eventually(has_arrived)
+    assert () == (await root.lookup("db")).instances
+
+
+async def test_the_audit_log_has_the_address_of_a_gossip_read(agent, agents, acl, tmp_path):
+    """It used to have only what the caller said about itself."""
+    path = tmp_path / "audit.log"
+    client = await agents.start("c", join=[agent.address], acl=evolve(acl, audit_log=path))
+    async with connect(client.address, token=ROOT) as user:
+        await user.ask(Lookup("web", replication="gossip", forwarded_for="10.0.0.9"))
+    await agents.crash("c")
+
+    lines = map(json.loads, path.read_text().splitlines())
+    assert [["10.0.0.9", "127.0.0.1"]] == [
+        one["from"] for one in lines if one["request"] == "Lookup"
+    ]

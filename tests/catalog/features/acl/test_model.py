@@ -1,0 +1,259 @@
+"""Random tokens send every request by the server port, HTTP and DNS; a simple model judges them.
+
+A request is denied exactly if the model says so. Denied requests change nothing, and no response
+has data that the model hides. `ACCESS_TOKENS=100 pytest ...` tries more tokens.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import os
+from collections.abc import Iterator
+from functools import partial
+from random import Random
+from typing import Any, get_args
+from uuid import uuid4
+
+import dns.asyncquery
+import dns.message
+import httpx
+import pytest
+from attrs import asdict, define, evolve
+from starlette.routing import compile_path
+
+from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
+from catalog.cluster.operator import AskedRules
+from catalog.features.acl.requests import (
+    AgentToken,
+    Bootstrap,
+    ChangeAccess,
+    Policies,
+    Roles,
+    SetAgentToken,
+    Tokens,
+)
+from catalog.features.acl.values import Identity, Policy, Role, SetPolicy, SetRole, SetToken, Token
+from catalog.features.events.requests import FireEvent
+from catalog.features.local.requests import LocalChecks, LocalServices
+from catalog.interfaces.dns.server import serve_dns
+from catalog.interfaces.http import disabled
+from catalog.interfaces.http.app import ROUTES, build_app
+from catalog.interfaces.http.endpoint import Site
+from catalog.requests.reads import FollowMany, GetNode, Items, Queries, Reply, Sessions
+from catalog.requests.table import REQUESTS
+from catalog.requests.writes import Write
+from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
+from tests.catalog.features.acl import cases
+
+TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))
+LEVELS = ("deny", "write", "read")
+"""The access levels, ordered by their precedence among rules for the same name."""
+
+
+@define
+class Model:
+    """The permissions of a token, by a plain search of its rules."""
+
+    rules: list[tuple[str, str, bool, str]]
+    """Resource, name, whether the name is a prefix, and level."""
+    default: str
+    exists: bool = True
+
+    def permits(self, needs: str) -> bool:
+        """See `cases` for the notation."""
+        if needs == cases.OPEN or not self.exists:
+            return needs == cases.OPEN
+        return all(any(self.has(*x.split(":")) for x in one.split("|")) for one in needs.split())
+
+    def has(self, resource: str, access: str, name: str = "") -> bool:
+        if name.endswith("*"):  # try one name for each rule that can apply, and one for none
+            below = [name[:-1], *(one[1] for one in self.rules if one[1].startswith(name[:-1]))]
+            return all(self.has(resource, access, one + end) for one in below for end in ("", "~"))
+        matching = [
+            (prefix, -len(label), LEVELS.index(level))
+            for kind, label, prefix, level in self.rules
+            if kind == resource and (name.startswith(label) if prefix else name == label)
+        ]
+        if not matching:
+            return self.default == "allow" and resource != "acl"
+        return LEVELS[min(matching)[2]] in ("write", access)
+
+
+async def random_token(root: Catalog, model: Model, random: Random) -> str:
+    """Create a token with a policy, a role and one for another data centre; fill in the model."""
+    policies = []
+    for datacenters in ([], ["dc1"], ["dc2"]):
+        table: dict[str, Any] = {}
+        for resource in (*cases.NAMES, "key", "service", "node", "acl", "operator", "keyring"):
+            name, level = random.choice(cases.NAMES.get(resource, [""])), random.choice(LEVELS)
+            prefix = bool(name) and random.random() < 0.6
+            name = name[: random.choice((0, 2, 4, 6))] if prefix else name
+            word = resource + "_prefix" * prefix
+            if random.random() < 0.3 or name in table.get(word, ()):
+                continue
+            named = {**table.get(word, {}), name: {"policy": level}}
+            table[word] = named if resource in cases.NAMES else level
+            if datacenters != ["dc2"]:
+                model.rules.append((resource, name, prefix, level))
+        policies.append(Policy(str(uuid4()), uuid4().hex, json.dumps(table), "", datacenters))
+    identities = []
+    for kind in ("service", "node"):
+        if random.random() < 0.25:
+            identities.append(Identity(kind, name := random.choice(cases.NAMES[kind])))
+            readable = ("service", "node") if kind == "service" else ("service",)
+            model.rules += [
+                (kind, name, False, "write"),
+                *((x, "", True, "read") for x in readable),
+            ]
+    role = Role(str(uuid4()), uuid4().hex, "", [one.id for one in policies[1:]], identities)
+    token = Token(str(uuid4()), str(uuid4()), policies=[policies[0].id], roles=[role.id])
+    commands: list[Any] = [*map(SetPolicy, policies), SetRole(role), SetToken(token)]
+    for command in commands:
+        assert (await root.ask(ChangeAccess(command))).ok
+    return token.secret
+
+
+def all_cases() -> Iterator[tuple[Any, str]]:
+    """Yield each request, or line for HTTP, with the permissions that it needs."""
+    for needs, steps in cases.STEPS.items():
+        for step in steps:
+            yield Write(Transaction([step])), needs
+            if isinstance(step, Operation):
+                yield Write(step), needs
+    yield from ((one, needs) for needs, some in cases.REQUESTS.items() for one in some)
+    for needs, lines in cases.ENDPOINTS.items():
+        yield from ((line.strip(), needs) for line in lines.split(";"))
+
+
+@define
+class World:
+    """A server with the data of `cases`, and a client for each of its ports."""
+
+    agent: Agent
+    port: Catalog
+    http: httpx.AsyncClient
+    dns_port: int
+
+    async def fill(self) -> None:
+        root = self.agent.with_token("root")
+        await root.ask(Write(Batch([DeregisterNode("node-x"), *cases.DATA])))
+        await root.register(cases.LOCAL)
+
+    async def state(self) -> list[object]:
+        root = self.agent.with_token("root")
+        await self.agent.parts.registrations.flush()
+        reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Queries(), Tokens()]
+        reads += [Policies(), Roles(), AskedRules(), LocalChecks(), LocalServices()]
+        return [getattr(found := await root.ask(one), "value", found) for one in reads]
+
+    async def send(self, case: Any, secret: str) -> tuple[bool, str]:
+        """Return whether a request was denied, and the response."""
+        if isinstance(case, str):
+            method, path, *body = case.split()
+            content = "".join(body)
+            headers = {"X-Consul-Token": secret}
+            answer = await self.http.request(method, path, content=content, headers=headers)
+            in_part = answer.status_code == 409 and "Permission denied" in answer.text
+            return answer.status_code == 403 or in_part, answer.text
+        if isinstance(case, FollowMany):  # a server refuses the same poll twice
+            case = evolve(case, id=uuid4().hex)
+        try:
+            found = await self.port.ask(evolve(case, acl_token=secret))
+        except (CatalogError, ValueError) as error:
+            return isinstance(error, PermissionDenied), str(error)
+        text = repr(asdict(Reply(found, 0)))  # `repr` alone leaves out secrets
+        return "Permission denied" in text, text
+
+    async def judge(self, model: Model, secret: str) -> list[str]:
+        """Return the differences from the model."""
+        await self.fill()
+        found, before = await self.judge_dns(model, secret), await self.state()
+        for permitted in (False, True):
+            for case, needs in all_cases():
+                name = str(case)
+                expected = model.permits(needs) and not name.startswith(cases.UNREPEATABLE)
+                if expected != permitted or (permitted and name.startswith(cases.DISRUPTIVE)):
+                    continue
+                denied, text = await self.send(case, secret)
+                if denied == permitted:
+                    found.append(f"{name} needs {needs!r}, permitted: {permitted}: {text[:200]}")
+                # As in Consul, a denial names the missing permission.
+                found += leaks(model, name + needs * denied, text)
+                if permitted and ":write:" in needs:
+                    await self.fill()
+            if not permitted and before != await self.state():
+                found.append("a denied request has changed something")
+        return found
+
+    async def judge_dns(self, model: Model, secret: str) -> list[str]:
+        await self.agent.ask(SetAgentToken(AgentToken.DNS, secret, acl_token="root"))
+        found = []
+        for question, needs in cases.DNS.items():
+            name, kind = question.split()
+            query = dns.message.make_query(name, kind)
+            answer = await dns.asyncquery.udp(query, "127.0.0.1", 30, self.dns_port)
+            if bool(answer.answer) != model.permits(needs):
+                found.append(f"{question} needs {needs!r}: {answer}")
+            found += leaks(model, question, str(answer))
+        return found
+
+
+def leaks(model: Model, request: str, response: str) -> Iterator[str]:
+    has_rules = request.startswith(("ResolveToken", "Policies", "Roles", "GET acl/"))
+    for mark, needs in cases.MARKS.items():
+        if has_rules and needs != "acl:write":
+            continue  # rules contain names
+        shown = mark in response or base64.b64encode(mark.encode()).decode() in response
+        if shown and mark not in request and not model.permits(needs):
+            yield f"{request} shows {mark} without {needs!r}"
+
+
+@pytest.mark.parametrize("default", ["deny", "allow"])
+async def test_all_requests_agree_with_the_model(agents, nursery, default):
+    """The test uses the anonymous token, an unknown token and random tokens."""
+    acl = AccessConfig(enabled=True, default_policy=default, agent="root", gossip_services=["*"])
+    agent = await agents.start(
+        "n1", server=True, bootstrap_expect=1, acl=acl, bind_wan="127.0.0.1:0"
+    )
+    root = agent.with_token((await agent.ask(Bootstrap("root"))).secret)
+    await root.register(evolve(cases.LOCAL, id="by-gossip", checks=(), replication="gossip"))
+    await root.ask(FireEvent("ev", b"event-payload"))
+    await root.ask(ChangeAccess(SetPolicy(Policy(cases.OTHER, "kept"))))
+    await root.ask(ChangeAccess(SetRole(Role(cases.OTHER, "kept"))))
+    address = await nursery.start(
+        partial(serve_dns, datacenter="dc1"), agent.for_dns, "127.0.0.1:0"
+    )
+    app = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1", default)))
+    async with (
+        connect(agent.address) as port,
+        httpx.AsyncClient(transport=app, base_url="http://agent/v1/") as http,
+    ):
+        world = World(agent, port, http, address[1])
+        secret = "" if default == "deny" else "unknown"
+        found = await world.judge(Model([], default, exists=not secret), secret)
+        assert not found, "\n".join(found)
+        for seed in range(TOKENS):
+            model = Model([], default)
+            secret = await random_token(root, model, Random(f"{default} {seed}"))
+            found = await world.judge(model, secret)
+            assert not found, "\n".join([f"seed {seed}: {model}", *found])
+
+
+def test_there_is_a_case_for_each_request_command_and_endpoint():
+    """A new one must be added to `cases`."""
+    every = [case for case, _ in all_cases()]
+    assert set(REQUESTS.values()) == {type(one) for one in every} - {str}
+    assert set(get_args(Step)) == {type(one) for some in cases.STEPS.values() for one in some}
+    untried = {one for handlers in ROUTES.values() for one in handlers.values()}
+    patterns = {compile_path(f"/{path}")[0]: handlers for path, handlers in ROUTES.items()}
+    for method, path, *_ in (one.split() for one in every if isinstance(one, str)):
+        pattern = next(one for one in patterns if one.match("/" + path.partition("?")[0]))
+        untried.discard(patterns[pattern][method])
+    assert {disabled.config, disabled.connect, disabled.peering} == untried
+
+
+def test_a_request_cannot_be_declared_without_its_permission():
+    """There is no default."""
+    with pytest.raises(TypeError, match="needs"):
+        declare()  # type: ignore[call-arg]

@@ -1,0 +1,214 @@
+"""Tests of gossip services: without servers, mixed with Raft services, and during outages."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import dns.asyncquery
+import dns.message
+import httpx
+import pytest
+import trio
+import trio.testing
+
+from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
+from catalog.features.local.requests import LocalServices
+from catalog.interfaces.dns.server import serve_dns
+from catalog.interfaces.http.app import build_app
+from catalog.interfaces.http.endpoint import Site
+from catalog.requests.reads import Checks, GetNode, Lookup, Services
+from catalog.wan.requests import Datacenters
+from tests.catalog.conftest import PATIENCE
+
+
+def web(id: str, **fields) -> Service:
+    """Return an instance of `web` with gossip replication."""
+    return Service("web", id, replication="gossip", **fields)
+
+
+def ids(view) -> list[str]:
+    """Return the IDs of the instances in a view."""
+    return sorted(one.service.id for one in view.instances)
+
+
+async def finds(catalog, *wanted: str) -> None:
+    """Wait with blocking queries until exactly these instances of `web` are healthy."""
+    with trio.fail_after(PATIENCE):
+        found = await catalog.lookup("web")
+        while ids(found) != sorted(wanted):
+            found = await catalog.wait_change("web", found.index)
+
+
+async def next_change(subscription) -> tuple[str, str]:
+    """Return the kind and the ID of the next change."""
+    with trio.fail_after(PATIENCE):
+        change = await anext(subscription)
+    return change.kind.value, change.instance.service.id
+
+
+@pytest.fixture
+async def pair(agents):
+    """Two agents without servers."""
+    ann = await agents.start("ann", serverless=True)
+    return ann, await agents.start("bob", serverless=True, join=[ann.address])
+
+
+@pytest.fixture
+async def mixed(agents):
+    """A server with a Raft instance of `web`, and two client agents."""
+    server = await agents.start("s", server=True, bootstrap_expect=1)
+    await server.register(Service("web", "stored", tags=["a"]))
+    return server, *[await agents.start(name, join=[server.address], hold=0.3) for name in "xy"]
+
+
+async def test_health_follows_checks_maintenance_and_the_agent(pair):
+    """A service needs no setting of its own in a cluster without servers."""
+    ann, bob = pair
+    async with connect(bob.address) as remote, remote.subscribe("web") as changes:
+        assert [] == ids(await anext(changes))
+        await ann.register(Service("web", checks=[TtlCheck(600.0)]))
+        assert ("added", "web") == await next_change(changes)
+        assert ["gossip"] == [one.service.replication for one in changes.view.instances]
+    await finds(bob)
+    await ann.heartbeat("web")
+    await finds(bob, "web")
+    await ann.maintain()
+    await finds(bob)
+    await ann.maintain(enable=False)
+    await finds(bob, "web")
+    await ann.leave()
+    await finds(bob)
+
+
+async def test_keys_sessions_and_locks_say_that_they_need_servers(pair):
+    """The error reaches a client in another process as well."""
+    async with connect(pair[0].address) as ann:
+        for call in (ann.get, ann.create_session, lambda key: ann.put(key, b"")):
+            with pytest.raises(ServersNeeded, match="needs servers"):
+                await call("ann")
+        with pytest.raises(ServersNeeded):
+            async with ann.lock("job"):
+                pass
+        with pytest.raises(ServersNeeded):
+            async with ann.subscribe_keys() as keys:
+                await anext(keys)
+        assert ["dc1"] == [one.name for one in await ann.ask(Datacenters())]
+
+
+async def test_a_service_that_does_not_fit_is_refused(pair):
+    """The earlier registration stays."""
+    ann, _ = pair
+    await ann.register(web("one"))
+    with pytest.raises(ValueError, match="too large for gossip"):
+        await ann.register(web("one", meta={f"k{n}": "v" * 500 for n in range(40)}))
+    assert (web("one"),) == await ann.ask(LocalServices())
+    assert ["one"] == ids(await ann.lookup("web"))
+
+
+async def test_records_have_no_check_definitions_and_invalid_ones_are_ignored(pair):
+    """A definition may contain a secret."""
+    ann, bob = pair
+    await ann.parts.gossip.publish("s/other", b"not a service")
+    await ann.register(
+        web("checked", checks=[HttpCheck("http://127.0.0.1:1/?secret", interval=600.0)])
+    )
+    assert "secret" not in repr(ann.parts.gossip.records())
+    await ann.register(web("one"))
+    await finds(bob, "one")
+
+
+async def test_kept_services_are_published_again_after_a_restart(agents, tmp_path):
+    """The other services of the old process disappear."""
+    bob = await agents.start("bob", serverless=True)
+    settings = {"serverless": True, "join": [bob.address], "data_dir": tmp_path}
+    ann = await agents.start("ann", **settings)
+    await ann.register(web("kept"), keep=True)
+    await ann.register(web("lost"))
+    await finds(bob, "kept", "lost")
+    await agents.crash("ann")
+    await agents.start("ann", bind=ann.address, **settings)
+    await finds(bob, "kept")
+
+
+async def test_http_and_dns_work_without_servers(pair, nursery):
+    """Results name the kind of replication."""
+    ann, bob = pair
+    transport = httpx.ASGITransport(build_app(Site(ann, "ann", "dc1")))
+    async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as http:
+        body = {"Name": "web", "Port": 81, "Replication": "gossip"}
+        assert (await http.put("agent/service/register", json=body)).is_success
+        (found,) = (await http.get("health/service/web?passing")).json()
+        assert "gossip" == found["Service"]["Replication"]
+        assert {"web": []} == (await http.get("catalog/services?replication=gossip")).json()
+        assert 2 == len((await http.get("catalog/nodes")).json())
+        assert 501 == (await http.get("kv/key")).status_code
+    await finds(bob, "web")
+    host, port = await nursery.start(partial(serve_dns, bob, "127.0.0.1:0", datacenter="dc1"))
+    query = dns.message.make_query("web.service.consul", "SRV")
+    response = await dns.asyncquery.udp(query, host, PATIENCE, port)
+    assert [81] == [record.port for record in response.answer[0]]
+
+
+async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
+    """A subscription that began at the servers goes on with changes of both kinds."""
+    server, x, y = mixed
+    async with y.subscribe("web") as changes:
+        assert ["stored"] == ids(await anext(changes))
+        await x.register(web("spread", tags=["b"]))
+        assert ("added", "spread") == await next_change(changes)
+        await x.register(Service("web", "second"))
+        assert ("added", "second") == await next_change(changes)
+    for agent in mixed:
+        await finds(agent, "stored", "spread", "second")
+        assert ("a", "b") == (await agent.services())["web"]
+        assert ["second", "spread"] == ids((await agent.ask(GetNode("x"))).value)
+        assert 1 == [one.node.name for one in (await agent.ask(Checks())).value].count("x")
+    assert ["second", "stored"] == ids(server.parts.replica.registry.lookup("web"))
+
+
+async def test_an_instance_can_change_its_replication(mixed, eventually):
+    """It is removed from where it was."""
+    server, x, _ = mixed
+
+    async def kinds():
+        reads = [Lookup("web", replication=kind) for kind in ("raft", "gossip")]
+        return [ids((await x.ask(read)).value) for read in reads]
+
+    async def has_moved():
+        return await kinds() == [[], ["stored"]]
+
+    async def is_back():
+        return await kinds() == [["stored"], []]
+
+    await server.register(web("stored"))
+    await eventually(has_moved)
+    await server.register(Service("web", "stored"))
+    await eventually(is_back)
+
+
+async def test_gossip_services_outlive_the_servers(mixed, agents):
+    """Lookups keep the last Raft instances; a list fails instead of being incomplete."""
+    _, x, y = mixed
+    await x.register(web("early"))
+    await finds(y, "stored", "early")
+    async with y.subscribe("web") as changes:
+        await anext(changes)
+        await agents.crash("s")
+        await x.register(web("late"))
+        assert ("added", "late") == await next_change(changes)
+        await x.deregister("early")
+        assert ("removed", "early") == await next_change(changes)
+    found = await y.lookup("web")
+    assert (["late", "stored"], True) == (ids(found), found.cached)
+    assert {"web": ()} == (await y.ask(Services(replication="gossip"))).value
+    with pytest.raises(Unavailable):
+        await y.services()
+
+
+async def test_a_lookup_that_waits_for_servers_finds_the_first_gossip_instance(agents):
+    """The agent has never seen a server or a gossip service when the lookup begins."""
+    agent = await agents.start("x", hold=1.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(finds, agent, "first")
+        await trio.testing.wait_all_tasks_blocked()
+        await agent.register(web("first"))

@@ -1,0 +1,20 @@
+"""Compare an agent's registrations with the catalog."""
+
+from __future__ import annotations
+
+from catalog.features.local import difference as anti_entropy
+from catalog.features.local.registrations import LocalState
+from catalog.values.commands import Operation
+from catalog.values.model import NodeView
+
+__all__ = ["difference"]
+
+
+def difference(
+    local: LocalState, view: NodeView | None, *, outputs: bool = True
+) -> tuple[Operation, ...]:
+    """Return the commands that make the catalog's view agree with the agent."""
+    stored = anti_entropy.stored_of(view, local.node.role)
+    keys = {*local.registrations, *(stored or ())}
+    found = anti_entropy.difference(local, stored, keys, outputs=outputs)
+    return tuple(operation for _, operation in found)
