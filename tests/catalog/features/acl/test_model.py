@@ -43,6 +43,7 @@ from catalog.interfaces.http.endpoint import Site
 from catalog.requests.reads import FollowMany, GetNode, Items, Queries, Reply, Sessions
 from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
+from catalog.rpc.request import request as declare
 from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
 from tests.catalog.features.acl import cases
 
