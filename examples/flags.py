@@ -37,12 +37,12 @@ from catalog.parts import (
     GOSSIP,
     RAFT,
     Address,
+    AutopilotConfig,
+    GossipStatus,
+    HealthTracker,
     ProtocolListener,
-    Record,
-    Rules,
-    Seen,
-    Standing,
-    Vital,
+    ServerState,
+    ServerStats,
     decide,
     format_address,
     open_listener,
@@ -69,14 +69,14 @@ GONE = (OSError, trio.BrokenResourceError)
 LINE_BYTES_MAX = 1 << 20
 SIZE = 3
 """Lost servers are removed only if this many remain."""
-RULES = Rules(interval=0.2, stable_seconds=0.5)
+RULES = AutopilotConfig(interval=0.2, stable_seconds=0.5)
 """Autopilot rules that promote new servers quickly, for the demo. Use the defaults in
 production."""
 STANDINGS = {
-    Health.ALIVE: Standing.ALIVE,
-    Health.SUSPECT: Standing.ALIVE,
-    Health.DEAD: Standing.LOST,
-    Health.LEFT: Standing.LEFT,
+    Health.ALIVE: GossipStatus.ALIVE,
+    Health.SUSPECT: GossipStatus.ALIVE,
+    Health.DEAD: GossipStatus.LOST,
+    Health.LEFT: GossipStatus.LEFT,
 }
 
 log = logging.getLogger("flags")
@@ -156,17 +156,17 @@ async def lines(stream: trio.SocketStream) -> AsyncGenerator[Any, None]:
 
 async def steer(server: Server, gossip: rumor.Agent) -> None:
     """While this server leads, add the servers that gossip finds and remove lost ones."""
-    record = Record()
+    record = HealthTracker()
     while True:
         await trio.sleep(RULES.interval)
         if not server.is_leader:
-            record = Record()
+            record = HealthTracker()
             continue
         known, now, statistics = servers(gossip), trio.current_time(), server.statistics()
         vitals = measure(statistics, known, now)
         record.note(vitals, RULES, now=now)
         seen = {
-            name: Seen(vital.standing, record.healthy(name), record.stable(name, now=now))
+            name: ServerState(vital.standing, record.healthy(name), record.stable(name, now=now))
             for name, vital in vitals.items()
         }
         decision = decide(statistics.members, seen, RULES, leader=server.id, size=SIZE)
@@ -181,18 +181,18 @@ async def steer(server: Server, gossip: rumor.Agent) -> None:
 
 def measure(
     statistics: Statistics, known: Mapping[str, rumor.Member], now: float
-) -> dict[str, Vital]:
+) -> dict[str, ServerStats]:
     """Measure each server as its leader sees it."""
     match, contacts = dict(statistics.match), dict(statistics.contacts)
     match[statistics.id], contacts[statistics.id] = statistics.last_index, now
     vitals = {}
     for name in {*known, *statistics.members.everyone}:
-        standing = STANDINGS[known[name].health] if name in known else Standing.UNKNOWN
+        standing = STANDINGS[known[name].health] if name in known else GossipStatus.UNKNOWN
         if name in match:
             behind = statistics.last_index - match[name]
-            vitals[name] = Vital(standing, now - contacts[name], behind)
+            vitals[name] = ServerStats(standing, now - contacts[name], behind)
         else:
-            vitals[name] = Vital(standing)
+            vitals[name] = ServerStats(standing)
     return vitals
 
 

@@ -12,7 +12,7 @@ import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, TtlCheck
-from catalog.requests.agent import Info
+from catalog.cluster.requests import Info
 from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
 from catalog.values.commands import Command, Operation, RegisterNode, RegisterService, batches

@@ -5,6 +5,9 @@ __all__: list[str]  # noqa: PYI035 - all names below
 from catalog import blocking as blocking
 from catalog.agent import Agent as Agent
 from catalog.api import Catalog as Catalog
+from catalog.cluster.requests import Member as Member
+from catalog.cluster.requests import MemberHealth as MemberHealth
+from catalog.cluster.requests import Role as Role
 from catalog.config.access import AccessConfig as AccessConfig
 from catalog.config.agent import AgentConfig as AgentConfig
 from catalog.config.tls import Trust as Trust
@@ -30,8 +33,6 @@ from catalog.errors import Unavailable as Unavailable
 from catalog.features.sessions.locks import Held as Held
 from catalog.features.sessions.locks import LiveSession as LiveSession
 from catalog.open import open_catalog as open_catalog
-from catalog.requests.agent import Member as Member
-from catalog.requests.agent import MemberHealth as MemberHealth
 from catalog.requests.reads import Answer as Answer
 from catalog.requests.reads import Consistency as Consistency
 from catalog.rpc.remote import Client as Client
@@ -46,7 +47,6 @@ from catalog.values.model import Instance as Instance
 from catalog.values.model import KeyValue as KeyValue
 from catalog.values.model import Node as Node
 from catalog.values.model import NodeView as NodeView
-from catalog.values.model import Role as Role
 from catalog.values.model import Service as Service
 from catalog.values.model import Status as Status
 from catalog.values.model import TcpCheck as TcpCheck

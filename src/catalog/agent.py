@@ -26,6 +26,22 @@ from catalog.cluster.bootstrap_task import wait_removed
 from catalog.cluster.join import other_datacenter
 from catalog.cluster.key_rotation import change_keys
 from catalog.cluster.members import KnownAgents
+from catalog.cluster.requests import (
+    AgentDetails,
+    AgentInfo,
+    ChangeKeyring,
+    ForceLeave,
+    Info,
+    InspectAgent,
+    InspectCluster,
+    JoinGossip,
+    Leave,
+    Member,
+    Members,
+    Metrics,
+    Reload,
+    Role,
+)
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.tls import Trust
@@ -35,21 +51,6 @@ from catalog.features.acl.dns_token import ForDns
 from catalog.features.history.problems import ProblemReports
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.queries.failover import execute
-from catalog.requests.agent import (
-    AgentDetails,
-    AgentInfo,
-    ChangeKeys,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    JoinOthers,
-    Leave,
-    Member,
-    Members,
-    Metrics,
-    Reload,
-)
 from catalog.requests.reads import ExecuteQuery, GetNode
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
@@ -59,7 +60,6 @@ from catalog.rpc.request import Request, answers
 from catalog.statistics import AgentStatistics
 from catalog.store.replica import Replica
 from catalog.unchecked import replaced
-from catalog.values.model import Role
 from catalog.wan.pool import Pool
 
 log = logging.getLogger("catalog")
@@ -282,8 +282,8 @@ class Agent(Catalog):
     async def _members(self, _request: Members) -> tuple[Member, ...]:
         return tuple(known.to_member() for known in self.parts.agents.known.values())
 
-    @answers(JoinOthers)
-    async def _join_others(self, request: JoinOthers) -> int:
+    @answers(JoinGossip)
+    async def _join_others(self, request: JoinGossip) -> int:
         parts, addresses = self.parts, request.addresses
         try:
             return await parts.gossip.join(addresses)
@@ -312,8 +312,8 @@ class Agent(Catalog):
         self._nursery.start_soon(leave_and_stop)
         await done.wait()
 
-    @answers(ChangeKeys)
-    async def _change_keys(self, request: ChangeKeys) -> Any:
+    @answers(ChangeKeyring)
+    async def _change_keys(self, request: ChangeKeyring) -> Any:
         if not request.wan:
             return await change_keys(self.parts.gossip, request, self.parts.dispatcher.ask)
         if self.parts.pool is not None:

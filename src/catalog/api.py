@@ -18,6 +18,7 @@ from uuid import uuid4
 
 import attrs
 
+from catalog.cluster.requests import AgentInfo, Info, Member, Members
 from catalog.contexts import ContextManagers
 from catalog.errors import Refused
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
@@ -33,7 +34,6 @@ from catalog.features.local.requests import (
 )
 from catalog.features.queries.values import QueryResult
 from catalog.features.services.checks import GOSSIP_CHECK
-from catalog.requests.agent import AgentInfo, Info, Member, Members
 from catalog.requests.reads import (
     WAIT_SECONDS_MAX,
     Answer,

@@ -137,7 +137,7 @@ async def compose(
         )
         _install_handlers(parts, agent, events)
 
-        await join_cluster(config, gossip, network.connections, home.founding, discover)
+        await join_cluster(config, gossip, network.connections, home.state, discover)
         await agent.unique_name.check()
         _start_gossip_services(parts)
         nursery.start_soon(agent.unique_name.run)
@@ -244,7 +244,7 @@ def _routes(
         servers = ServerRoute(
             network.connections,
             lambda: agents.servers,
-            founded=lambda: agents.founded,
+            bootstrapped=lambda: agents.bootstrapped,
             **to_others,
         )
     else:
@@ -335,9 +335,9 @@ async def _run_server(
 
     network = parts.network
     bootstrap = Bootstrap(config, home, parts.gossip, agents, network.connections)
-    founding = await bootstrap.run(wait)
+    state = await bootstrap.run(wait)
     registry = machine()
-    links = network.open_links(founding.cluster_id)
+    links = network.open_links(state.cluster_id)
     try:
         async with quorum.open_server(
             config.name,
@@ -347,9 +347,9 @@ async def _run_server(
             config=config.raft,
             random=Random(parts.random.getrandbits(64)),
         ) as server:
-            replica = Replica(server, registry, founding.digest)
+            replica = Replica(server, registry, state.digest)
             autopilot = Autopilot(
-                replica, agents, founding, rules=config.autopilot, datacenter=config.datacenter
+                replica, agents, state, rules=config.autopilot, datacenter=config.datacenter
             )
             reconciler = Reconciler(
                 replica, agents, interval=config.reconcile_interval, guard=_guard(config)
@@ -380,7 +380,7 @@ async def _run_server(
                     nursery.start_soon(access.run)
                 nursery.start_soon(follow_servers, config.name, home, agents, links)
     except (quorum.QuorumError, OSError) as error:
-        if parts.replica and agents.founded:
+        if parts.replica and agents.bootstrapped:
             route.handlers, route.problem = {}, "this server has stopped"  # the others answer
             await parts.problems.report_crash(error)
         raise (AgentFailed if parts.replica else StartError)(str(error)) from error

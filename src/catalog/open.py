@@ -40,7 +40,7 @@ async def open_catalog(
 ) -> AsyncIterator[Agent]:
     """Run an agent until the block ends.
 
-    A server is ready before its cluster is founded: requests are held for `config.hold` seconds.
+    A server is ready before its cluster has formed: requests are held for `config.hold` seconds.
     Use `Agent.wait_leader` to wait for longer.
 
     `discover` is an async function that returns more addresses to join, for example from the API of

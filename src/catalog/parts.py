@@ -5,9 +5,9 @@ GOSSIP, RAFT    these bytes for `rumor` and `quorum`
 decide          the autopilot's rules: which servers should be voters
 """
 
-from catalog.cluster.autopilot import Record, Seen, Standing, Vital, decide
-from catalog.cluster.autopilot_config import Rules
+from catalog.cluster.autopilot import GossipStatus, HealthTracker, ServerState, ServerStats, decide
 from catalog.config.agent import Address, format_address, parse_address
+from catalog.config.autopilot import AutopilotConfig
 from catalog.rpc.listener import ProtocolListener, SharedListener, open_listener
 from quorum.net.tcp import MAGIC as RAFT
 from rumor.wire.codec import MAGIC as GOSSIP
@@ -16,13 +16,13 @@ __all__ = [
     "GOSSIP",
     "RAFT",
     "Address",
+    "AutopilotConfig",
+    "GossipStatus",
+    "HealthTracker",
     "ProtocolListener",
-    "Record",
-    "Rules",
-    "Seen",
+    "ServerState",
+    "ServerStats",
     "SharedListener",
-    "Standing",
-    "Vital",
     "decide",
     "format_address",
     "open_listener",

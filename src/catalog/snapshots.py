@@ -30,8 +30,8 @@ from catalog.cluster.operator import (
     ReadSnapshot,
     RestoreChunk,
 )
+from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, ProtocolError, Refused
-from catalog.requests.agent import Info
 
 MARK: Final = b"catalog-snapshot/1\n"
 HEAD_BYTES_MAX: Final = 4096

@@ -10,8 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import quorum.metrics
 from catalog import Service, TtlCheck, connect
+from catalog.cluster.requests import Metrics
 from catalog.metrics import exported
-from catalog.requests.agent import Metrics
 
 
 def values(text):

@@ -11,7 +11,7 @@ at a time, and each is safe by itself (joint consensus):
 * A server that has *left* is removed at once.
 * A server that is *lost* (failed or unknown in gossip, or alive with an empty disk) is removed if
   enough others remain: a majority of the rest is healthy, and the rest are at least as many as
-  founded the cluster. So a cluster of three does not shrink when it loses a server: first a new one
+  at the bootstrap. So a cluster of three does not shrink when it loses a server: first a new one
   must join and become a voter. Without the second condition a cluster of five could shrink to a
   single server, which then decides alone. The condition does not apply to a server with an empty
   disk: it waits to join again under the same name, as its own replacement.
@@ -26,15 +26,15 @@ from enum import Enum
 
 from attrs import define, evolve, field, frozen
 
-from catalog.cluster.autopilot_config import Rules
 from catalog.config import SERVERS_MAX
+from catalog.config.autopilot import AutopilotConfig
 from quorum.core.messages import Members
 
 VOTERS_MAX = SERVERS_MAX
 """More voters make each write slower, without any useful gain in safety."""
 
 
-class Standing(Enum):
+class GossipStatus(Enum):
     """The state of a server in gossip."""
 
     ALIVE = "alive"
@@ -47,10 +47,10 @@ class Standing(Enum):
 
 
 @frozen
-class Vital:
+class ServerStats:
     """A measurement of one server by the leader."""
 
-    standing: Standing
+    standing: GossipStatus
     contact: float | None = None
     """Seconds since it last answered; 0 for the leader; `None`: it does not receive the log."""
     trailing: int | None = None
@@ -58,10 +58,10 @@ class Vital:
 
 
 @frozen
-class Seen:
+class ServerState:
     """The state of a server, as `decide` needs it."""
 
-    standing: Standing
+    standing: GossipStatus
     healthy: bool = False
     stable: float = 0.0
     """Seconds for which it has been healthy without interruption."""
@@ -70,12 +70,14 @@ class Seen:
 
 
 @define
-class Record:
+class HealthTracker:
     """Remembers since when each server has been healthy or unhealthy."""
 
     _since: dict[str, tuple[bool, float]] = field(factory=dict)
 
-    def note(self, vitals: Mapping[str, Vital], rules: Rules, *, now: float) -> None:
+    def note(
+        self, vitals: Mapping[str, ServerStats], rules: AutopilotConfig, *, now: float
+    ) -> None:
         """Take in the measurements of all servers at `now` (seconds); forget other servers."""
         health = {name: _is_healthy(vital, rules) for name, vital in vitals.items()}
         self._since = {
@@ -101,7 +103,12 @@ class Record:
 
 
 def decide(
-    members: Members, seen: Mapping[str, Seen], rules: Rules, *, leader: str, size: int
+    members: Members,
+    seen: Mapping[str, ServerState],
+    rules: AutopilotConfig,
+    *,
+    leader: str,
+    size: int,
 ) -> tuple[Members, str] | None:
     """Return the next configuration and the reason for it; `None`: no change is needed.
 
@@ -110,7 +117,7 @@ def decide(
         seen: the servers that gossip knows in this cluster, and all servers in `members`.
         rules: the thresholds.
         leader: the name of the leader, which is never removed.
-        size: the number of servers that founded the cluster.
+        size: the number of servers that bootstrapped the cluster.
 
     """
     if members.joint:
@@ -134,10 +141,10 @@ def without(members: Members, name: str) -> Members:
 
 
 def _remove_departed(
-    members: Members, seen: Mapping[str, Seen], leader: str
+    members: Members, seen: Mapping[str, ServerState], leader: str
 ) -> tuple[Members, str] | None:
     for name in members.everyone:
-        if seen[name].standing is Standing.LEFT and name != leader:
+        if seen[name].standing is GossipStatus.LEFT and name != leader:
             rest = without(members, name)
             if name in members.learners or _is_safe(rest.voters, seen):
                 return rest, f"{name} has left: it is removed"
@@ -145,35 +152,47 @@ def _remove_departed(
 
 
 def _remove_learners(
-    members: Members, seen: Mapping[str, Seen], rules: Rules
+    members: Members, seen: Mapping[str, ServerState], rules: AutopilotConfig
 ) -> tuple[Members, str] | None:
     for name in members.learners:
-        if rules.remove_lost and seen[name].standing is Standing.LOST and not seen[name].replaced:
+        if (
+            rules.remove_lost
+            and seen[name].standing is GossipStatus.LOST
+            and not seen[name].replaced
+        ):
             return without(members, name), f"{name} is lost: the learner is removed"
     return None
 
 
 def _promote(
-    members: Members, seen: Mapping[str, Seen], rules: Rules
+    members: Members, seen: Mapping[str, ServerState], rules: AutopilotConfig
 ) -> tuple[Members, str] | None:
     if len(members.voters) >= VOTERS_MAX:
         return None
     for name in members.learners:
         one = seen[name]
-        if one.standing is Standing.ALIVE and one.healthy and one.stable >= rules.stable_seconds:
+        if (
+            one.standing is GossipStatus.ALIVE
+            and one.healthy
+            and one.stable >= rules.stable_seconds
+        ):
             promoted = evolve(without(members, name), voters=[*members.voters, name])
             return promoted, f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
     return None
 
 
 def _remove_lost(
-    members: Members, seen: Mapping[str, Seen], rules: Rules, leader: str, size: int
+    members: Members,
+    seen: Mapping[str, ServerState],
+    rules: AutopilotConfig,
+    leader: str,
+    size: int,
 ) -> tuple[Members, str] | None:
     if not rules.remove_lost:
         return None
     for name in members.voters:
         one = seen[name]
-        if name == leader or one.standing is not Standing.LOST:
+        if name == leader or one.standing is not GossipStatus.LOST:
             continue
         rest = without(members, name)
         enough = len(rest.voters) >= max(size, rules.voters_min)
@@ -182,23 +201,23 @@ def _remove_lost(
     return None
 
 
-def _add_learner(members: Members, seen: Mapping[str, Seen]) -> tuple[Members, str] | None:
+def _add_learner(members: Members, seen: Mapping[str, ServerState]) -> tuple[Members, str] | None:
     for name in sorted(seen):
-        if seen[name].standing is Standing.ALIVE and name not in members.everyone:
+        if seen[name].standing is GossipStatus.ALIVE and name not in members.everyone:
             joined = evolve(members, learners=[*members.learners, name])
             return joined, f"{name} belongs to this cluster: it becomes a learner"
     return None
 
 
-def _is_safe(voters: Iterable[str], seen: Mapping[str, Seen]) -> bool:
+def _is_safe(voters: Iterable[str], seen: Mapping[str, ServerState]) -> bool:
     """Return whether a majority of these voters is healthy."""
     health = [seen[name].healthy for name in voters]
     return 2 * sum(health) > len(health)
 
 
-def _is_healthy(vital: Vital, rules: Rules) -> bool:
+def _is_healthy(vital: ServerStats, rules: AutopilotConfig) -> bool:
     return (
-        vital.standing is Standing.ALIVE
+        vital.standing is GossipStatus.ALIVE
         and vital.contact is not None
         and vital.contact <= rules.contact_seconds_max
         and vital.trailing is not None

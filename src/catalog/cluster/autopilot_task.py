@@ -15,18 +15,25 @@ import trio
 from attrs import Factory, define
 
 import quorum
-from catalog.cluster.autopilot import VOTERS_MAX, Record, Seen, Standing, Vital, decide, without
-from catalog.cluster.autopilot_config import Rules, RulesInForce
-from catalog.cluster.bootstrap import Founding
+from catalog.cluster.autopilot import (
+    VOTERS_MAX,
+    GossipStatus,
+    HealthTracker,
+    ServerState,
+    ServerStats,
+    decide,
+    without,
+)
+from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.operator import (
+    AddServer,
     Admission,
-    AskedRules,
+    GetAutopilotConfig,
     Health,
     HealthReport,
-    Join,
     Peer,
     Peers,
     PeersReport,
@@ -34,9 +41,10 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
+from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import format_address
+from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import CatalogError, Unavailable
-from catalog.requests.agent import MemberHealth
 from catalog.requests.reads import Consistency
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
@@ -55,11 +63,11 @@ class Autopilot:
 
     _replica: Replica
     _agents: KnownAgents
-    _founding: Founding
-    _rules: Rules
+    _founding: BootstrapState
+    _rules: AutopilotConfig
     _datacenter: str
     _server: quorum.Server = Factory(lambda self: self._replica.server, takes_self=True)
-    _record: Record = Factory(Record)
+    _record: HealthTracker = Factory(HealthTracker)
     _term: int = 0
     _begun: float = Factory(trio.current_time)
     _changing: trio.Lock = Factory(trio.Lock)
@@ -72,8 +80,8 @@ class Autopilot:
 
     # Requests.
 
-    @answers(Join)
-    async def admit(self, request: Join) -> Admission:
+    @answers(AddServer)
+    async def admit(self, request: AddServer) -> Admission:
         """Admit a server as a learner.
 
         Raises:
@@ -81,7 +89,7 @@ class Autopilot:
 
         """
         check_leader(self._server)
-        name, digest = request.name, self._founding.digest
+        name, digest = request.name, self._bootstrap.digest
         if request.digest != digest:
             raise ValueError(f"{name} asks for cluster {request.digest}, this is {digest}")
         async with self._changing:
@@ -96,7 +104,7 @@ class Autopilot:
             members = self._members
             log.info("%s admits %s as a learner", self._server.id, name)
             await self._change(Members(voters=members.voters, learners=(*members.learners, name)))
-        return Admission(digest, self._founding.size)
+        return Admission(digest, self._bootstrap.size)
 
     @answers(RemovePeer)
     async def remove(self, request: RemovePeer) -> int:
@@ -154,12 +162,12 @@ class Autopilot:
         return max(candidates)[1] if candidates else None
 
     @property
-    def rules(self) -> RulesInForce:
+    def rules(self) -> AutopilotConfigInForce:
         """The rules in the catalog, or else those of this agent's settings."""
-        return self._replica.registry.rules() or RulesInForce(self._rules)
+        return self._replica.registry.rules() or AutopilotConfigInForce(self._rules)
 
-    @answers(AskedRules)
-    async def read_rules(self, _request: AskedRules) -> RulesInForce:
+    @answers(GetAutopilotConfig)
+    async def read_rules(self, _request: GetAutopilotConfig) -> AutopilotConfigInForce:
         """Return the rules in force."""
         await self._replica.barrier()
         return self.rules
@@ -209,7 +217,7 @@ class Autopilot:
             )
         voters = [one for one in servers if one.voter]
         majority = len(voters) // 2 + 1
-        wanted = max(self._founding.size, self.rules.rules.voters_min, len(members.everyone))
+        wanted = max(self._bootstrap.size, self.rules.rules.voters_min, len(members.everyone))
         conflicting = self._agents.cluster.conflicting
         return HealthReport(
             healthy=not conflicting
@@ -234,11 +242,11 @@ class Autopilot:
 
     def _absence(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
-        standing = Standing.ALIVE if name == self._server.id else self._standing(name)
+        standing = GossipStatus.ALIVE if name == self._server.id else self._standing(name)
         match standing:
-            case Standing.ALIVE:  # Raft notices a failure some seconds before gossip does
+            case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
                 return "does not respond" if name in self._server.statistics().silent else ""
-            case Standing.LEFT:
+            case GossipStatus.LEFT:
                 return "has left"
             case _:
                 return "has lost its data" if self._is_alive(name) else "does not respond"
@@ -255,13 +263,13 @@ class Autopilot:
                     self._seen(),
                     self.rules.rules,
                     leader=self._server.id,
-                    size=self._founding.size,
+                    size=self._bootstrap.size,
                 )
                 if decision is None:
                     break
                 members, why = decision
                 removes = set(self._members.everyone) - set(members.everyone)
-                lost = any(self._standing(name) is Standing.LOST for name in removes)
+                lost = any(self._standing(name) is GossipStatus.LOST for name in removes)
                 log.log(logging.WARNING if lost else logging.INFO, "autopilot: %s", why)
                 await self._change(members)
         return self.rules.rules.interval
@@ -269,10 +277,10 @@ class Autopilot:
     def _note(self) -> None:
         if self._server.term != self._term:  # a new leader measures again
             self._term = self._server.term
-            self._record = Record()
+            self._record = HealthTracker()
         self._record.note(self._vitals(), self.rules.rules, now=trio.current_time())
 
-    def _vitals(self) -> dict[str, Vital]:
+    def _vitals(self) -> dict[str, ServerStats]:
         """Measure the servers of this data centre and of the configuration, by name."""
         statistics = self._server.statistics()
         now = trio.current_time()
@@ -280,10 +288,10 @@ class Autopilot:
         vitals = {}
         for name in sorted({*statistics.members.everyone, *self._servers}):
             if name == self._server.id:
-                vitals[name] = Vital(Standing.ALIVE, 0.0, 0)
+                vitals[name] = ServerStats(GossipStatus.ALIVE, 0.0, 0)
                 continue
             contact = contacts.get(name)
-            vitals[name] = Vital(
+            vitals[name] = ServerStats(
                 self._standing(name),
                 # Until the first answer this is the time at which the leader began to send.
                 None if contact is None or not match.get(name) else now - contact,
@@ -291,14 +299,14 @@ class Autopilot:
             )
         return vitals
 
-    def _seen(self) -> dict[str, Seen]:
+    def _seen(self) -> dict[str, ServerState]:
         now, record = trio.current_time(), self._record
         return {
-            name: Seen(
+            name: ServerState(
                 vital.standing,
                 healthy=record.healthy(name),
                 stable=record.stable(name, now=now),
-                replaced=vital.standing is Standing.LOST and self._is_alive(name),
+                replaced=vital.standing is GossipStatus.LOST and self._is_alive(name),
             )
             for name, vital in self._vitals().items()
         }
@@ -312,15 +320,15 @@ class Autopilot:
             if known.server and known.metadata.datacenter == self._datacenter
         }
 
-    def _standing(self, name: str) -> Standing:
+    def _standing(self, name: str) -> GossipStatus:
         known = self._servers.get(name)
         if known is None:
             old = trio.current_time() - self._begun >= GRACE_SECONDS
-            return Standing.LOST if old else Standing.UNKNOWN
+            return GossipStatus.LOST if old else GossipStatus.UNKNOWN
         if known.health is MemberHealth.LEFT:
-            return Standing.LEFT
-        ours = known.metadata.agreed and known.metadata.digest == self._founding.digest
-        return Standing.ALIVE if known.alive and ours else Standing.LOST
+            return GossipStatus.LEFT
+        ours = known.metadata.agreed and known.metadata.digest == self._bootstrap.digest
+        return GossipStatus.ALIVE if known.alive and ours else GossipStatus.LOST
 
     def _is_alive(self, name: str) -> bool:
         return name in self._servers and self._servers[name].alive

@@ -46,24 +46,24 @@ FORMAT = 1
 
 
 @frozen(order=True)
-class Founder:
+class InitialVoter:
     """A server with a certain data directory."""
 
     name: str
     nonce: str
 
 
-def _sorted_founders(founders: Iterable[Founder]) -> tuple[Founder, ...]:
+def _sorted_voters(founders: Iterable[InitialVoter]) -> tuple[InitialVoter, ...]:
     return tuple(sorted(founders))
 
 
 @frozen
-class Founding:
+class BootstrapState:
     """The progress of a server in the steps above, which it must not forget."""
 
-    me: Founder
+    me: InitialVoter
     cluster: str
-    founders: tuple[Founder, ...] = field(default=(), converter=_sorted_founders)
+    voters: tuple[InitialVoter, ...] = field(default=(), converter=_sorted_voters)
     """The set that it has locked; empty: none yet."""
     agreed: bool = False
     """True if it takes part in Raft: all founders have locked the set, or it was admitted."""
@@ -75,16 +75,16 @@ class Founding:
     @property
     def size(self) -> int:
         """The number of servers that founded the cluster."""
-        return len(self.founders) if self.admission is None else self.admission.size
+        return len(self.voters) if self.admission is None else self.admission.size
 
     @property
     def digest(self) -> str:
         """Identifies the founders; empty: it has neither locked a set nor been admitted."""
         if self.admission is not None:
             return self.admission.digest
-        if not self.founders:
+        if not self.voters:
             return ""
-        pairs = [[founder.name, founder.nonce] for founder in self.founders]
+        pairs = [[founder.name, founder.nonce] for founder in self.voters]
         text = json.dumps([self.cluster, pairs], separators=(",", ":"))
         return hashlib.sha256(text.encode()).hexdigest()[:16]
 
@@ -100,7 +100,7 @@ class Founding:
             "name": self.me.name,
             "nonce": self.me.nonce,
             "cluster": self.cluster,
-            "founders": [[founder.name, founder.nonce] for founder in self.founders],
+            "founders": [[founder.name, founder.nonce] for founder in self.voters],
             "agreed": self.agreed,
             "seeds": list(self.seeds),
         }
@@ -121,9 +121,11 @@ class Founding:
             if fields["format"] != FORMAT:
                 raise ValueError(f"format {fields['format']!r} is not known")  # noqa: TRY301
             return cls(
-                Founder(_text(fields["name"]), _text(fields["nonce"])),
+                InitialVoter(_text(fields["name"]), _text(fields["nonce"])),
                 _text(fields["cluster"]),
-                tuple(Founder(_text(name), _text(nonce)) for name, nonce in fields["founders"]),
+                tuple(
+                    InitialVoter(_text(name), _text(nonce)) for name, nonce in fields["founders"]
+                ),
                 fields["agreed"] is True,
                 tuple(map(_text, fields["seeds"])),
                 _admission(fields.get("admission")),
@@ -162,12 +164,12 @@ class Pending:
 
 
 def advance(
-    founding: Founding, expect: int, known: Iterable[KnownAgent]
-) -> tuple[Founding, Pending | None]:
+    state: BootstrapState, expect: int, known: Iterable[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
     """Take the steps that are possible; return the progress, and what to wait for (`None`: done).
 
     Args:
-        founding: the progress so far.
+        state: the progress so far.
         expect: the number of servers that found the cluster, including this one; 0: this server
             only joins an existing cluster.
         known: all servers of its data centre in gossip, including itself, failed ones, and those
@@ -175,18 +177,18 @@ def advance(
 
     """
     by_name = sorted(known, key=lambda one: one.name)
-    if founding.agreed:
-        return founding, None
+    if state.agreed:
+        return state, None
     servers = [one for one in by_name if one.alive]
-    if not founding.founders:
-        me = founding.me.name
+    if not state.voters:
+        me = state.me.name
         founded = [one for one in by_name if one.metadata.agreed and one.name != me]
         if founded:
-            return founding, _join(me, founded)
-        founding, waits = _lock(founding, expect, servers)
+            return state, _join(me, founded)
+        state, waits = _lock(state, expect, servers)
         if waits is not None:
-            return founding, waits
-    return _agree(founding, servers)
+            return state, waits
+    return _agree(state, servers)
 
 
 def _join(me: str, founded: list[KnownAgent]) -> Pending:
@@ -209,50 +211,52 @@ def _join(me: str, founded: list[KnownAgent]) -> Pending:
 
 
 def _lock(
-    founding: Founding, expect: int, servers: list[KnownAgent]
-) -> tuple[Founding, Pending | None]:
+    state: BootstrapState, expect: int, servers: list[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
     """Lock the set of founders (step 1)."""
-    me = founding.me.name
+    me = state.me.name
     names = ", ".join(one.name for one in servers)
     unlike = [one for one in servers if one.name != me and one.metadata.expect not in (expect, 0)]
     if not expect:
-        return founding, Pending(
+        return state, Pending(
             f"{me} waits for a cluster to join: bootstrap_expect is 0, and no known server "
             "belongs to a cluster"
         )
     if unlike:
-        return founding, Pending(
+        return state, Pending(
             f"{me} expects {expect} servers, but {unlike[0].name} expects "
             f"{unlike[0].metadata.expect}: start all of them with the same bootstrap_expect",
             problem=True,
         )
     servers = [one for one in servers if one.metadata.expect]
     if len(servers) > expect:
-        return founding, Pending(
+        return state, Pending(
             f"{len(servers)} servers are here ({names}) where {expect} are expected; nothing is "
             f"founded: stop {len(servers) - expect} of them, or expect {len(servers)} on all",
             problem=True,
         )
     if len(servers) < expect:
         missing = expect - len(servers)
-        return founding, Pending(f"{me} waits for {missing} more servers; here are: {names}")
-    founders = tuple(Founder(one.name, one.metadata.nonce) for one in servers)
-    return evolve(founding, founders=founders), None
+        return state, Pending(f"{me} waits for {missing} more servers; here are: {names}")
+    founders = tuple(InitialVoter(one.name, one.metadata.nonce) for one in servers)
+    return evolve(state, voters=founders), None
 
 
-def _agree(founding: Founding, servers: list[KnownAgent]) -> tuple[Founding, Pending | None]:
+def _agree(
+    state: BootstrapState, servers: list[KnownAgent]
+) -> tuple[BootstrapState, Pending | None]:
     """Agree once all founders have published the same digest (steps 2 and 3)."""
     confirmed = {
         founder: one.metadata.agreed
         for one in servers
-        if (founder := Founder(one.name, one.metadata.nonce)) in founding.founders
-        and one.metadata.digest == founding.digest
-    } | {founding.me: False}
-    missing = ", ".join(one.name for one in founding.founders if one not in confirmed)
+        if (founder := InitialVoter(one.name, one.metadata.nonce)) in state.voters
+        and one.metadata.digest == state.digest
+    } | {state.me: False}
+    missing = ", ".join(one.name for one in state.voters if one not in confirmed)
     if not missing or any(confirmed.values()):
-        return evolve(founding, agreed=True), None
-    return founding, Pending(
-        f"{founding.me.name} waits until {missing} confirm that they found the cluster together; "
+        return evolve(state, agreed=True), None
+    return state, Pending(
+        f"{state.me.name} waits until {missing} confirm that they found the cluster together; "
         f"if that never comes, the servers saw different sets: stop all, empty their directories, "
         f"start again"
     )

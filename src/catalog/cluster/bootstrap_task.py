@@ -18,10 +18,10 @@ import trio
 from attrs import Factory, define, evolve
 
 import rumor
-from catalog.cluster.bootstrap import Founding, Pending, advance
+from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory, metadata_of
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.operator import Join, Peers
+from catalog.cluster.operator import AddServer, Peers
 from catalog.config.agent import AgentConfig, format_address
 from catalog.errors import CatalogError
 from catalog.rpc.connections import Connections
@@ -52,7 +52,7 @@ class Bootstrap:
     """The reason why the last request to join failed."""
     _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
 
-    async def run(self, waiting: Callable[[str], None]) -> Founding:
+    async def run(self, waiting: Callable[[str], None]) -> BootstrapState:
         """Return once the server can take part in Raft; call `waiting` with what it waits for."""
         while (waits := await self._advance()) is not None:
             self._log(waits.text, logging.ERROR if waits.problem else logging.INFO)
@@ -61,7 +61,7 @@ class Bootstrap:
                 continue
             with trio.move_on_after(JOIN_SECONDS if waits.servers else inf):
                 await self._agents.wait_change()
-        return self._home.founding
+        return self._home.state
 
     async def _advance(self) -> Pending | None:
         """Take the steps that are possible now; return what to wait for then."""
@@ -72,15 +72,15 @@ class Bootstrap:
                 for known in self._agents.known.values()
                 if known.server and known.metadata.datacenter == config.datacenter
             ]
-            founding, waits = advance(home.founding, config.bootstrap_expect, servers)
-            if founding == home.founding:
+            state, waits = advance(home.state, config.bootstrap_expect, servers)
+            if state == home.state:
                 return waits
-            await self._save(founding)
+            await self._save(state)
             log.info(
                 "%s: founders %s %s",
                 config.name,
-                ", ".join(founder.name for founder in founding.founders),
-                "have agreed" if founding.agreed else "are chosen",
+                ", ".join(founder.name for founder in state.voters),
+                "have agreed" if state.agreed else "are chosen",
             )
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
@@ -89,7 +89,7 @@ class Bootstrap:
             known = self._agents.known.get(name)
             if known is None:
                 continue
-            request = Join(self._config.name, known.metadata.digest)
+            request = AddServer(self._config.name, known.metadata.digest)
             try:
                 admission = await self._connections.call(
                     known.address, request, patience=JOIN_SECONDS_MAX
@@ -99,13 +99,13 @@ class Bootstrap:
                 self._log(text, logging.INFO)
                 waiting(text)
             else:
-                await self._save(evolve(self._home.founding, admission=admission, agreed=True))
+                await self._save(evolve(self._home.state, admission=admission, agreed=True))
                 log.info("%s: admitted by %s", self._config.name, name)
                 return True
         return False
 
-    async def _save(self, founding: Founding) -> None:
-        await self._home.remember(founding)
+    async def _save(self, state: BootstrapState) -> None:
+        await self._home.remember(state)
         await self._gossip.set_meta(metadata_of(self._config, self._home).to_meta())
 
     def _log(self, text: str, level: int) -> None:
@@ -125,8 +125,8 @@ async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, li
         for other, address in others.items():
             links.learn(other, address)
         seeds = tuple(sorted(others.values()))
-        if seeds and seeds != home.founding.seeds:
-            await home.remember(evolve(home.founding, seeds=seeds))
+        if seeds and seeds != home.state.seeds:
+            await home.remember(evolve(home.state, seeds=seeds))
             continue  # there may have been changes meanwhile
         await agents.wait_change()
 

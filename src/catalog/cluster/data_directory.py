@@ -24,12 +24,12 @@ from pathlib import Path
 import trio
 from attrs import define
 
-from catalog.cluster.bootstrap import Founder, Founding
+from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.metadata import AgentMetadata
+from catalog.cluster.requests import Role
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import read_saved
 from catalog.errors import StartError
-from catalog.values.model import Role
 from quorum import Members, MemoryStorage, Storage
 from quorum.storage.journal_storage import JournalStorage
 from quorumkit.durable_files import write_durably
@@ -42,27 +42,25 @@ class DataDirectory:
     """The disk of a server; without a directory everything is lost when it stops."""
 
     directory: Path | None
-    founding: Founding
+    state: BootstrapState
 
-    async def remember(self, founding: Founding) -> None:
+    async def remember(self, state: BootstrapState) -> None:
         """Save the progress of the bootstrap; it is durable when this returns."""
         if self.directory is not None:
-            await trio.to_thread.run_sync(
-                write_durably, self.directory / RECORD, founding.to_bytes()
-            )
-        self.founding = founding
+            await trio.to_thread.run_sync(write_durably, self.directory / RECORD, state.to_bytes())
+        self.state = state
 
     def open_storage(self) -> Storage:
         """Open the storage of Raft; only after the bootstrap."""
-        founding = self.founding
+        state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.
-        members = Members(voters=[founder.name for founder in founding.founders])
+        members = Members(voters=[founder.name for founder in state.voters])
         if self.directory is None:
             return MemoryStorage(members=members)
         return JournalStorage(
             self.directory / "raft",
-            node=founding.me.name,
-            cluster=founding.cluster_id,
+            node=state.me.name,
+            cluster=state.cluster_id,
             members=members,
         )
 
@@ -75,7 +73,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         StartError: the directory cannot be used, or belongs to another server.
 
     """
-    blank = Founding(Founder(config.name, secrets.token_hex(8)), config.cluster)
+    blank = BootstrapState(InitialVoter(config.name, secrets.token_hex(8)), config.cluster)
     directory = config.data_dir
     if directory is None or not config.server:
         yield DataDirectory(None, blank)
@@ -92,15 +90,15 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
             raise StartError(
                 f"data_dir {directory} is in use by another agent; stop it, or use another one"
             ) from error
-        founding = _read(directory, config)
-        fresh = founding is None or not founding.digest
+        state = _read(directory, config)
+        fresh = state is None or not state.digest
         if fresh and not config.bootstrap_expect and not config.join:
             raise StartError(
                 f"data_dir {directory} has no data: say in bootstrap_expect how many servers found "
                 f"the cluster, 1, 3 or 5, or in join where the one is that this server is to join"
             )
-        home = DataDirectory(directory, blank if founding is None else founding)
-        if founding is None:
+        home = DataDirectory(directory, blank if state is None else state)
+        if state is None:
             await home.remember(blank)
         yield home
 
@@ -109,31 +107,31 @@ def metadata_of(config: AgentConfig, home: DataDirectory) -> AgentMetadata:
     """Return the metadata that an agent publishes by gossip."""
     if not config.server:
         return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
-    founding = home.founding
+    state = home.state
     return AgentMetadata(
         Role.SERVER,
         config.datacenter,
         config.meta,
         expect=config.bootstrap_expect,
-        nonce=founding.me.nonce,
-        digest=founding.digest,
-        agreed=founding.agreed,
+        nonce=state.me.nonce,
+        digest=state.digest,
+        agreed=state.agreed,
         wan=config.advertise_wan or "",
         node_id=config.node_id,
     )
 
 
-def _read(directory: Path, config: AgentConfig) -> Founding | None:
+def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
     remedy = "nothing was touched: restore it, or start with an empty directory under a new name"
-    founding = read_saved(directory / RECORD, Founding.from_bytes, remedy)
-    if founding is None:
+    state = read_saved(directory / RECORD, BootstrapState.from_bytes, remedy)
+    if state is None:
         if (directory / "raft").exists():
             raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {remedy}")
         return None
-    if (founding.me.name, founding.cluster) != (config.name, config.cluster):
+    if (state.me.name, state.cluster) != (config.name, config.cluster):
         raise StartError(
-            f"data_dir {directory} belongs to server {founding.me.name!r} of cluster "
-            f"{founding.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
+            f"data_dir {directory} belongs to server {state.me.name!r} of cluster "
+            f"{state.cluster!r}, not to {config.name!r} of {config.cluster!r}; nothing was "
             f"touched: correct the name, or use another directory"
         )
-    return founding
+    return state

@@ -9,10 +9,10 @@ from typing import Final
 import trio
 
 import rumor
-from catalog.cluster.bootstrap import Founding
+from catalog.cluster.bootstrap import BootstrapState
+from catalog.cluster.requests import Info
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, StartError
-from catalog.requests.agent import Info
 from catalog.rpc.connections import Connections
 from rumor.seeds import ResolveError, resolve, seed_text
 
@@ -30,7 +30,7 @@ async def join_cluster(
     config: AgentConfig,
     gossip: rumor.Agent,
     connections: Connections,
-    founding: Founding,
+    state: BootstrapState,
     discover: rumor.Discovery | None = None,
 ) -> None:
     """Join through the addresses in `config.join` and those known from before a restart.
@@ -49,7 +49,7 @@ async def join_cluster(
     is_logged = False
     while True:
         try:
-            answered = await gossip.join((*seeds, *founding.seeds))
+            answered = await gossip.join((*seeds, *state.seeds))
         except rumor.JoinFailed as error:
             problem = str(error)
         else:
@@ -58,7 +58,7 @@ async def join_cluster(
             problem = "it leads only to this agent itself"
         if len(gossip.members) > 1:
             return
-        if not seeds or founding.agreed or config.serverless:
+        if not seeds or state.agreed or config.serverless:
             log.warning("%s", problem)  # the others may start later; gossip tries them again
             return
         if text := await other_datacenter(config, connections, seeds):

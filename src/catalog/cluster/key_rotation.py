@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 import rumor
+from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import Unavailable
-from catalog.requests.agent import ChangeKeys, KeyAction, KeysReport
 from catalog.requests.reads import Consistency, Nodes
 from catalog.rpc.request import Ask
 
@@ -19,7 +19,7 @@ CHANGES: Final = {
 
 
 async def change_keys(
-    gossip: rumor.Agent, request: ChangeKeys, ask: Ask | None = None
+    gossip: rumor.Agent, request: ChangeKeyring, ask: Ask | None = None
 ) -> KeysReport:
     """List or change the keys of a gossip pool; `ask` reads the catalog of that pool's nodes.
 
@@ -44,7 +44,7 @@ async def change_keys(
     )
 
 
-async def _check_reach(gossip: rumor.Agent, request: ChangeKeys, ask: Ask | None) -> None:
+async def _check_reach(gossip: rumor.Agent, request: ChangeKeyring, ask: Ask | None) -> None:
     """Raise `Unavailable` if a change would lock out nodes that may come back.
 
     After a restart of all servers, only the catalog knows the agents that have not reconnected.

@@ -47,7 +47,7 @@ class KnownAgents:
         return MappingProxyType(self._servers)
 
     @property
-    def founded(self) -> list[Address]:
+    def bootstrapped(self) -> list[Address]:
         """The addresses of the other living servers that take part in Raft."""
         return [
             one.address

@@ -14,11 +14,11 @@ from typing import Self
 from attrs import field, frozen
 
 import rumor.core.messages
+from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
 from catalog.errors import ProtocolError
 from catalog.features.services.reconcile import MemberView
-from catalog.requests.agent import Member, MemberHealth
-from catalog.values.model import Node, Role
+from catalog.values.model import Node
 
 USER_PREFIX = "+"
 """The prefix of the keys of the user's metadata, which distinguishes them from the others."""

@@ -6,7 +6,7 @@ from typing import Final
 
 from attrs import field, frozen
 
-from catalog.cluster.autopilot_config import RulesInForce
+from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.limits import check_name
 from catalog.requests.reads import Consistency
 from catalog.rpc.needs import OPEN, READ, WRITE, need
@@ -20,14 +20,14 @@ class Admission:
     """The cluster that a new server was admitted to."""
 
     digest: str
-    """Identifies the set of servers that founded the cluster."""
+    """Identifies the set of servers that bootstrapped the cluster."""
     size: int
-    """The number of servers that founded the cluster."""
+    """The number of servers that bootstrapped the cluster."""
 
 
 @request(Answerer.LEADER, any_datacenter=False, needs=OPEN)
 @frozen
-class Join(Request[Admission]):
+class AddServer(Request[Admission]):
     """Admit a server as a learner with an empty log; sent by the server itself.
 
     `Unavailable` while a voter has the same name: that one must be removed first.
@@ -119,8 +119,8 @@ class HealthReport:
     """The number of healthy voters that can fail before the majority is lost; negative if it is
     already lost."""
     tolerance_expected: int
-    """The failure tolerance once all servers are healthy voters, and at least as many as founded
-    the cluster."""
+    """The failure tolerance once all servers are healthy voters, and at least as many as at the
+    bootstrap."""
     servers: tuple[ServerHealth, ...]
     conflicting: tuple[str, ...] = ()
     """The live servers in this gossip pool that belong to another Raft cluster."""
@@ -140,8 +140,8 @@ class Health(Request[HealthReport]):
 
 @request(Answerer.LEADER, needs=need("operator", READ))
 @frozen
-class AskedRules(Request[RulesInForce]):
-    """Return the autopilot's rules that the leader applies; `SetRules` changes them."""
+class GetAutopilotConfig(Request[AutopilotConfigInForce]):
+    """Return the autopilot's rules that the leader applies; `SetAutopilotConfig` changes them."""
 
 
 # Snapshots. `catalog.snapshots` combines these requests in two functions.

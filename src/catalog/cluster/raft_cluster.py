@@ -16,8 +16,8 @@ from typing import Final
 import trio
 
 from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import AgentConfig, format_address
-from catalog.requests.agent import MemberHealth
 from quorumkit.durable_files import write_durably
 
 log = logging.getLogger("catalog")
@@ -31,7 +31,7 @@ class RaftCluster:
 
     def __init__(self, config: AgentConfig) -> None:
         self.digest = ""
-        """See `Founding.digest`; empty until the agent has found a cluster."""
+        """See `BootstrapState.digest`; empty until the agent has found a cluster."""
         self.conflicting: tuple[str, ...] = ()
         """The names of the live servers of other clusters."""
         self._config = config

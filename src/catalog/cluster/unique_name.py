@@ -14,9 +14,9 @@ import trio
 from attrs import field, frozen
 
 import rumor
+from catalog.cluster.requests import Info
 from catalog.config.agent import Address, format_address
 from catalog.errors import AgentFailed, CatalogError, ProtocolError, StartError
-from catalog.requests.agent import Info
 from catalog.rpc.connections import Connections
 
 ANSWER_SECONDS: Final = 3.0

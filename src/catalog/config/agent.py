@@ -19,10 +19,10 @@ from attrs.validators import instance_of, optional
 
 import quorum.config
 import rumor.config
-from catalog.cluster.autopilot_config import Rules
 from catalog.config import PORT, PORT_WAN, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
+from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import WILDCARDS, check_meta, check_name, sealed
@@ -239,7 +239,7 @@ class AgentConfig:
     program as the user of this agent."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """Connections for requests that one host may open to this agent."""
-    autopilot: Rules = field(factory=Rules, kw_only=True)
+    autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
     """The thresholds by which the leader adds voters and removes lost servers."""
     raft: quorum.config.Config = field(default=RAFT, kw_only=True)
     gossip: rumor.config.Config = field(factory=rumor.config.Config.lan, kw_only=True)

@@ -1,11 +1,11 @@
 """The table of all requests, which is filled by importing their modules."""
 
 import catalog.cluster.operator
+import catalog.cluster.requests
 import catalog.features.acl.requests
 import catalog.features.events.requests
 import catalog.features.history.requests
 import catalog.features.local.requests
-import catalog.requests.agent
 import catalog.requests.reads
 import catalog.requests.writes
 import catalog.rpc.request

@@ -87,7 +87,7 @@ class ServerRoute:
         connections: Connections,
         servers: Callable[[], Mapping[str, Address]],
         *,
-        founded: Callable[[], Sequence[Address]] = tuple,
+        bootstrapped: Callable[[], Sequence[Address]] = tuple,
         hold: float,
         random: Random,
     ) -> None:
@@ -99,7 +99,7 @@ class ServerRoute:
         """Describes why there is no leader."""
         self._connections = connections
         self._servers = servers
-        self._founded = founded
+        self._bootstrapped = bootstrapped
         """Returns the other servers that take part in Raft."""
         self._hold = hold
         self._random = random
@@ -144,7 +144,7 @@ class ServerRoute:
         A server without data cannot answer even stale reads, but others can.
         """
         if not self.handlers or getattr(request, "consistency", None) is Consistency.STALE:
-            return sorted(self._founded(), key=self._connections.in_doubt)
+            return sorted(self._bootstrapped(), key=self._connections.in_doubt)
         address = self._servers().get(leader or "")
         return [address] if request.ANSWERER is Answerer.LEADER and address is not None else []
 

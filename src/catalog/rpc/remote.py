@@ -17,16 +17,15 @@ from typing import Final, TypeVar
 import trio
 
 from catalog.api import Catalog
+from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
 from catalog.errors import CatalogError, NoServers, PermissionDenied
-from catalog.requests.agent import Info, MemberHealth, Members
 from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import SocketConnections, open_connections
 from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
 from catalog.rpc.request import Answerer, Request
 from catalog.unchecked import replaced
-from catalog.values.model import Role
 from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
 

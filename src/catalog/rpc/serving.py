@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 import trio
 
-from catalog.cluster.operator import Join
+from catalog.cluster.operator import AddServer
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, ProtocolError
 from catalog.requests.table import REQUESTS
@@ -205,8 +205,8 @@ class Serving:
 def _answer_by_role(
     answer: Answer, stream: Stream, request: Request[Any], *, no_forward: bool
 ) -> Any:
-    """Require a server certificate for `Join`, because that request needs no token."""
-    if type(request) is Join:
+    """Require a server certificate for `AddServer`, because that request needs no token."""
+    if type(request) is AddServer:
         check_role(stream, ("server",))
     return answer(request, no_forward=no_forward)
 

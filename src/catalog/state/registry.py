@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import Factory, define
 
-from catalog.cluster.autopilot_config import RulesInForce
+from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import AccessCommand
 from catalog.features.history.values import HistoryCommand
@@ -165,7 +165,7 @@ class Registry:
         """Return a session, or `None` if it does not exist."""
         return self._tables.sessions.get(session_id)
 
-    def rules(self) -> RulesInForce | None:
+    def rules(self) -> AutopilotConfigInForce | None:
         """Return the autopilot's rules, or `None` if they were never changed."""
         return self._tables.rules.get(None)
 

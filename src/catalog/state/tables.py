@@ -12,7 +12,7 @@ from typing import assert_never
 
 from attrs import Factory, define
 
-from catalog.cluster.autopilot_config import RulesInForce
+from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.acl.tables import AccessTable
 from catalog.features.coordinates.table import CoordinateTable
 from catalog.features.history.timeline import Timeline
@@ -44,11 +44,11 @@ from catalog.values.commands import (
     RegisterNode,
     RegisterService,
     Release,
+    SetAutopilotConfig,
     SetCheck,
     SetCoordinates,
     SetNodeHealth,
     SetQuery,
-    SetRules,
 )
 from catalog.values.model import KeyValue, Session, Status
 from catalog.values.results import Reason
@@ -64,7 +64,7 @@ class Tables:
     locks: Locks = Factory(lambda self: Locks(self.keys, self.sessions), takes_self=True)
     queries: QueryTable = Factory(QueryTable)
     coordinates: CoordinateTable = Factory(CoordinateTable)
-    rules: Rows[None, RulesInForce] = Factory(Rows)
+    rules: Rows[None, AutopilotConfigInForce] = Factory(Rows)
     """The only row is the autopilot's configuration, if an operator has changed it."""
     access: AccessTable = Factory(AccessTable)
     """Changed by log entries of their own, not by `operate`."""
@@ -114,7 +114,7 @@ class Tables:
                     if services.bare_node(coordinate.node) is not None:
                         self.coordinates.set(coordinate)
                 return None
-            case SetRules():
+            case SetAutopilotConfig():
                 return self._set_rules(operation, index)
             case _:
                 assert_never(operation)
@@ -178,11 +178,11 @@ class Tables:
             timeline=Timeline(image.timeline),
         )
 
-    def _set_rules(self, command: SetRules, index: int) -> Reason | None:
+    def _set_rules(self, command: SetAutopilotConfig, index: int) -> Reason | None:
         old = self.rules.get(None)
         if refused := conflict(command.cas, old, "the autopilot's configuration"):
             return refused
-        self.rules.set(None, written(RulesInForce(command.rules), old, index))
+        self.rules.set(None, written(AutopilotConfigInForce(command.rules), old, index))
         return None
 
     def _create_session(self, session: Session, index: int) -> Reason | None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from catalog.cluster.autopilot_config import RulesInForce
+from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import Policy, Role, Token
 from catalog.features.history.values import HistoryEvent, RecordAgent, RecordLeader
@@ -181,7 +181,7 @@ class Image:
     """Lock-delays that are not over: the key, and the end in ms."""
     queries: QueriesImage
     coordinates: CoordinatesImage
-    rules: RulesInForce | None = None
+    rules: AutopilotConfigInForce | None = None
     """The autopilot's configuration, if an operator has changed it."""
     access: AccessImage | None = None
     """`None` in snapshots of versions without access control."""

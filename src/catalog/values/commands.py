@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from catalog.features.queries.values import PreparedQuery
 from catalog.limits import (
     Validator,
@@ -259,10 +259,10 @@ class SetCoordinates:
 
 
 @frozen
-class SetRules:
+class SetAutopilotConfig:
     """Replace the autopilot's configuration."""
 
-    rules: Rules = field(validator=instance_of(Rules))
+    rules: AutopilotConfig = field(validator=instance_of(AutopilotConfig))
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
     """Compared with the modify index of the configuration."""
 
@@ -287,7 +287,7 @@ Operation: TypeAlias = (
     | SetQuery
     | DeleteQuery
     | SetCoordinates
-    | SetRules
+    | SetAutopilotConfig
 )
 
 

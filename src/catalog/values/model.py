@@ -18,6 +18,7 @@ from typing import Any, TypeAlias
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
+from catalog.cluster.requests import Role
 from catalog.features.services.checks import (
     GOSSIP_CHECK,
     KEPT_OUTPUT,
@@ -88,15 +89,6 @@ __all__ = [
     "Weights",
     "worst",
 ]
-
-
-class Role(enum.Enum):
-    """The role of an agent in the cluster."""
-
-    SERVER = "server"
-    """A member of the Raft cluster."""
-    CLIENT = "client"
-    """A member of the gossip pool only; it forwards requests to a server."""
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:

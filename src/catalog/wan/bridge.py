@@ -12,9 +12,9 @@ from collections.abc import Iterable, Mapping
 from attrs import frozen
 
 from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import Address, parse_address
 from catalog.errors import ConfigError
-from catalog.requests.agent import MemberHealth
 from catalog.wan.names import wan_name
 from catalog.wan.view import WanMember
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from catalog.requests.agent import Member
+from catalog.cluster.requests import Member
 from catalog.rpc.needs import OPEN, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
 from catalog.values.model import Coordinate

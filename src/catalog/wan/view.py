@@ -12,9 +12,9 @@ from statistics import median
 from attrs import frozen
 
 import rumor.core.messages
+from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
-from catalog.requests.agent import Member, MemberHealth
-from catalog.values.model import Coordinate, Role
+from catalog.values.model import Coordinate
 from catalog.wan.requests import Datacenter, WanServer
 
 

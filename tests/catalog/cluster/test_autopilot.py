@@ -9,25 +9,25 @@ from hypothesis import strategies as st
 
 from catalog.cluster.autopilot import (
     VOTERS_MAX,
-    Record,
-    Seen,
-    Standing,
-    Vital,
+    GossipStatus,
+    HealthTracker,
+    ServerState,
+    ServerStats,
     decide,
     without,
 )
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from quorum import Members
 
-RULES = Rules()
-WELL = Seen(Standing.ALIVE, healthy=True, stable=100.0)
-YOUNG = Seen(Standing.ALIVE, healthy=True, stable=9.9)
-ILL = Seen(Standing.ALIVE)
-LOST = Seen(Standing.LOST)
-REPLACED = Seen(Standing.LOST, replaced=True)
-LEFT = Seen(Standing.LEFT)
-UNKNOWN = Seen(Standing.UNKNOWN)
-VITAL = Vital(Standing.ALIVE, 0.1, 10)
+RULES = AutopilotConfig()
+WELL = ServerState(GossipStatus.ALIVE, healthy=True, stable=100.0)
+YOUNG = ServerState(GossipStatus.ALIVE, healthy=True, stable=9.9)
+ILL = ServerState(GossipStatus.ALIVE)
+LOST = ServerState(GossipStatus.LOST)
+REPLACED = ServerState(GossipStatus.LOST, replaced=True)
+LEFT = ServerState(GossipStatus.LEFT)
+UNKNOWN = ServerState(GossipStatus.UNKNOWN)
+VITAL = ServerStats(GossipStatus.ALIVE, 0.1, 10)
 
 
 def members(voters, learners=""):
@@ -65,7 +65,7 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abc", "", {"a": WELL, "b": LEFT, "c": LOST}, None),
         ("abc", "", {**THREE, "a": LEFT}, None),
         ("abc", "d", {**THREE, "d": LEFT}, ("abc", "")),
-        # Servers that are lost: not below the number that founded the cluster.
+        # Servers that are lost: not below the number that bootstrapped the cluster.
         ("abc", "", {**THREE, "c": LOST}, None),
         ("abc", "d", {**THREE, "c": LOST, "d": YOUNG}, None),
         ("abc", "d", {**THREE, "c": LOST, "d": WELL}, ("abcd", "")),
@@ -83,7 +83,7 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
     ],
 )
 def test_one_change_at_a_time_each_of_them_safe(voters, learners, seen, after):
-    """The leader is a; three servers founded the cluster."""
+    """The leader is a; three servers bootstrapped the cluster."""
     assert after == decided(members(voters, learners), seen)
 
 
@@ -98,10 +98,10 @@ def test_removal_of_failed_servers_can_be_disabled_and_limited():
     """Servers that leave are removed in any case."""
     four = {**THREE, "c": LOST, "d": WELL}
 
-    assert decided(members("abcd"), four, rules=Rules(remove_lost=False)) is None
-    assert decided(members("abcd"), four, rules=Rules(voters_min=4)) is None
+    assert decided(members("abcd"), four, rules=AutopilotConfig(remove_lost=False)) is None
+    assert decided(members("abcd"), four, rules=AutopilotConfig(voters_min=4)) is None
     assert decided(members("abcd"), four, size=1) == ("abd", "")
-    assert decided(members("abcd"), {**four, "c": LEFT}, rules=Rules(remove_lost=False))
+    assert decided(members("abcd"), {**four, "c": LEFT}, rules=AutopilotConfig(remove_lost=False))
 
 
 def test_voters_are_bounded():
@@ -145,13 +145,13 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
         (evolve(VITAL, contact=None), False),
         (evolve(VITAL, trailing=251), False),
         (evolve(VITAL, trailing=None), False),
-        (evolve(VITAL, standing=Standing.LOST), False),
-        (evolve(VITAL, standing=Standing.LEFT), False),
+        (evolve(VITAL, standing=GossipStatus.LOST), False),
+        (evolve(VITAL, standing=GossipStatus.LEFT), False),
     ],
 )
 def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):
     """A server is healthy only if all three conditions hold."""
-    record = Record()
+    record = HealthTracker()
     record.note({"b": vital}, RULES, now=1.0)
 
     assert healthy == record.healthy("b")
@@ -159,7 +159,7 @@ def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):
 
 def test_stability_is_counted_from_the_last_break():
     """One unhealthy measurement restarts it, and unmeasured servers are forgotten."""
-    record = Record()
+    record = HealthTracker()
     record.note({"b": VITAL}, RULES, now=1.0)
     record.note({"b": VITAL}, RULES, now=5.0)
     assert 6.0 == record.stable("b", now=7.0)

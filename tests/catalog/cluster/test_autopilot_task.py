@@ -9,13 +9,13 @@ import trio
 from attrs import evolve
 
 from catalog import Agent, NoLeader, Unavailable
-from catalog.cluster.autopilot_config import Rules
-from catalog.cluster.operator import Health, Join, Peers, RemovePeer, TransferLeadership
-from catalog.requests.agent import ForceLeave
+from catalog.cluster.operator import AddServer, Health, Peers, RemovePeer, TransferLeadership
+from catalog.cluster.requests import ForceLeave
+from catalog.config.autopilot import AutopilotConfig
 from catalog.requests.reads import Consistency, Nodes
 
 PATIENCE = 40.0
-RULES = Rules(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
+RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
 
 
 async def voters_of(agent: Agent) -> list[str]:
@@ -52,7 +52,9 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
         return ["s2"] == lost and (False, 0) == (report.healthy, report.failure_tolerance)
 
     await eventually(is_seen_as_lost)
-    assert ["s1", "s2", "s4"] == await voters_of(fourth)  # never below the number that founded it
+    assert ["s1", "s2", "s4"] == await voters_of(
+        fourth
+    )  # never below the number that bootstrapped it
 
 
 async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(agents, eventually):
@@ -213,6 +215,6 @@ async def test_a_voters_name_is_not_given_away(agents):
     servers = await agents.start_three(autopilot=RULES)
     digest = (await servers["s1"].info())["epoch"]
     with pytest.raises(Unavailable, match="a voter is called 's2'"):
-        await servers["s1"].ask(Join("s2", digest))
+        await servers["s1"].ask(AddServer("s2", digest))
     with pytest.raises(ValueError, match="this is"):
-        await servers["s1"].ask(Join("s9", "another"))
+        await servers["s1"].ask(AddServer("s9", "another"))

@@ -7,30 +7,29 @@ from attrs import evolve
 from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.bootstrap import Founder, Founding, advance
+from catalog.cluster.bootstrap import BootstrapState, InitialVoter, advance
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.cluster.operator import Admission
+from catalog.cluster.requests import MemberHealth, Role
 from catalog.errors import ProtocolError
-from catalog.requests.agent import MemberHealth
-from catalog.values.model import Role
 
 
-def known(founding: Founding, expect: int = 3) -> KnownAgent:
+def known(state: BootstrapState, expect: int = 3) -> KnownAgent:
     """Return the gossip view of a server with this bootstrap state."""
     metadata = AgentMetadata(
         Role.SERVER,
         "dc1",
         expect=expect,
-        nonce=founding.me.nonce,
-        digest=founding.digest,
-        agreed=founding.agreed,
+        nonce=state.me.nonce,
+        digest=state.digest,
+        agreed=state.agreed,
     )
-    return KnownAgent(founding.me.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
+    return KnownAgent(state.me.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
 
 
-def fresh(*names: str) -> list[Founding]:
+def fresh(*names: str) -> list[BootstrapState]:
     """Servers with empty directories."""
-    return [Founding(Founder(name, f"nonce-{name}"), "c") for name in names]
+    return [BootstrapState(InitialVoter(name, f"nonce-{name}"), "c") for name in names]
 
 
 def test_three_servers_bootstrap_in_two_rounds():
@@ -51,9 +50,9 @@ def test_a_single_server_bootstraps_at_once():
     """With `bootstrap_expect=1` it waits for no other server."""
     (alone,) = fresh("a")
 
-    founding, waits = advance(alone, 1, [known(alone, 1)])
+    state, waits = advance(alone, 1, [known(alone, 1)])
 
-    assert founding.agreed
+    assert state.agreed
     assert waits is None
 
 
@@ -61,9 +60,9 @@ def test_the_bootstrap_waits_for_missing_servers():
     """It says how many are missing, and that is no problem yet."""
     a, b, _ = fresh("a", "b", "c")
 
-    founding, waits = advance(a, 3, [known(a), known(b)])
+    state, waits = advance(a, 3, [known(a), known(b)])
 
-    assert a == founding
+    assert a == state
     assert waits is not None
     assert (False, "a waits for 1 more servers; here are: a, b") == (waits.problem, waits.text)
 
@@ -74,7 +73,7 @@ def test_the_bootstrap_waits_for_missing_servers():
         ([known(one) for one in fresh("b", "c", "d")], "stop 1 of them, or expect 4 on all"),
         ([known(one, 5) for one in fresh("b", "c")], "b expects 5"),
         (
-            [known(evolve(one, founders=[one.me], agreed=True)) for one in fresh("b", "c")],
+            [known(evolve(one, voters=[one.me], agreed=True)) for one in fresh("b", "c")],
             "sees servers of two clusters (b, c)",
         ),
     ],
@@ -83,9 +82,9 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
     """No set is locked then."""
     (a,) = fresh("a")
 
-    founding, waits = advance(a, 3, [known(a), *others])
+    state, waits = advance(a, 3, [known(a), *others])
 
-    assert a == founding
+    assert a == state
     assert waits is not None
     assert waits.problem
     assert says in waits.text
@@ -95,16 +94,16 @@ def test_an_existing_cluster_is_joined():
     """This holds for any `bootstrap_expect`, and even if that cluster is down."""
     a, b, c, d = fresh("a", "b", "c", "d")
     founders = [a.me, b.me, c.me]
-    one = known(evolve(a, founders=founders, agreed=True))
-    down = evolve(known(evolve(b, founders=founders, agreed=True)), health=MemberHealth.FAILED)
+    one = known(evolve(a, voters=founders, agreed=True))
+    down = evolve(known(evolve(b, voters=founders, agreed=True)), health=MemberHealth.FAILED)
 
     for expect in (0, 1, 3):
-        founding, waits = advance(d, expect, [known(d, expect), one, down])
-        assert d == founding
+        state, waits = advance(d, expect, [known(d, expect), one, down])
+        assert d == state
         assert waits is not None
         assert (False, ("a",)) == (waits.problem, waits.servers)
-        founding, waits = advance(d, expect, [known(d, expect), down])
-        assert d == founding
+        state, waits = advance(d, expect, [known(d, expect), down])
+        assert d == state
         assert waits is not None
         assert (True, ()) == (waits.problem, waits.servers)
 
@@ -116,7 +115,7 @@ def test_an_admitted_server_takes_part():
 
     assert (member, None) == advance(member, 0, [])
     assert ("c/d1ge57", 3) == (member.cluster_id, member.size)
-    assert member == Founding.from_bytes(member.to_bytes())
+    assert member == BootstrapState.from_bytes(member.to_bytes())
 
 
 def test_a_server_that_only_joins_is_not_counted():
@@ -128,7 +127,7 @@ def test_a_server_that_only_joins_is_not_counted():
     assert waits is not None
     assert "waits for a cluster to join" in waits.text
     locked, _ = advance(b, 1, [known(a, 0), known(b, 1)])
-    assert (b.me,) == locked.founders
+    assert (b.me,) == locked.voters
 
 
 def test_a_lock_is_for_ever():
@@ -150,9 +149,9 @@ def test_one_witness_is_enough():
     seen = [known(one) for one in servers]
     a, b, _ = (advance(one, 3, seen)[0] for one in servers)
 
-    founding, waits = advance(a, 3, [known(a), known(evolve(b, agreed=True))])
+    state, waits = advance(a, 3, [known(a), known(evolve(b, agreed=True))])
 
-    assert founding.agreed
+    assert state.agreed
     assert waits is None
 
 
@@ -161,12 +160,14 @@ def test_a_new_disk_is_another_server():
     servers = fresh("a", "b", "c")
     seen = [known(one) for one in servers]
     a, b, c = (advance(one, 3, seen)[0] for one in servers)
-    reborn = evolve(c, me=Founder("c", "another"), founders=[a.me, b.me, Founder("c", "another")])
+    reborn = evolve(
+        c, me=InitialVoter("c", "another"), voters=[a.me, b.me, InitialVoter("c", "another")]
+    )
 
-    founding, waits = advance(a, 3, [known(a), known(b), known(reborn)])
+    state, waits = advance(a, 3, [known(a), known(b), known(reborn)])
 
     assert reborn.cluster_id != a.cluster_id
-    assert not founding.agreed
+    assert not state.agreed
     assert waits is not None
 
 
@@ -178,31 +179,31 @@ def test_no_two_agreed_sets_share_a_server(data):
     servers = {one.me.name: one for one in fresh(*names)}
     told = {name: known(one) for name, one in servers.items()}
     for _ in range(data.draw(st.integers(0, 60))):
-        # The first set is the likeliest, so that something is founded now and then.
+        # The first set is the likeliest, so that something is bootstrapped now and then.
         visible = data.draw(st.sampled_from(["abc", "abc", "abc", "bcd", "abcd", "ab"]))
         name = data.draw(st.sampled_from(visible))
         seen = [known(servers[one]) if one == name else told[one] for one in visible]
-        founding, _ = advance(servers[name], 3, seen)
-        servers[name] = Founding.from_bytes(founding.to_bytes())
+        state, _ = advance(servers[name], 3, seen)
+        servers[name] = BootstrapState.from_bytes(state.to_bytes())
         if data.draw(st.booleans()):  # otherwise what others see of it stays old
             told[name] = known(servers[name])
 
-    agreed = {one.founders for one in servers.values() if one.agreed}
+    agreed = {one.voters for one in servers.values() if one.agreed}
     event(f"{len(agreed)} agreed sets")
     for founders in agreed:
         assert 3 == len(founders)
         for other in agreed - {founders}:
             assert not set(founders) & set(other)
         for founder in founders:
-            assert founders == servers[founder.name].founders
+            assert founders == servers[founder.name].voters
 
 
 def test_the_record_survives_the_disk():
     """Reading inverts writing."""
     a, b = fresh("a", "b")
-    founding = evolve(a, founders=[b.me, a.me], agreed=True, seeds=("127.0.0.1:1",))
+    state = evolve(a, voters=[b.me, a.me], agreed=True, seeds=("127.0.0.1:1",))
 
-    assert founding == Founding.from_bytes(founding.to_bytes())
+    assert state == BootstrapState.from_bytes(state.to_bytes())
 
 
 @given(
@@ -224,4 +225,4 @@ def test_the_record_survives_the_disk():
 def test_a_damaged_record_is_refused(data):
     """Any content raises the same error."""
     with pytest.raises(ProtocolError):
-        Founding.from_bytes(data)
+        BootstrapState.from_bytes(data)

@@ -21,22 +21,22 @@ def config(tmp_path) -> AgentConfig:
 async def test_a_nonce_is_drawn_once_and_kept(config):
     """The nonce is durable before it is published."""
     async with open_data_directory(config) as home:
-        first = home.founding
+        first = home.state
         assert first.me.nonce.encode() in (config.data_dir / "bootstrap.json").read_bytes()
     async with open_data_directory(config) as home:
-        assert first == home.founding
+        assert first == home.state
     async with open_data_directory(evolve(config, data_dir=None)) as home:
-        assert first.me != home.founding.me
+        assert first.me != home.state.me
 
 
 async def test_the_bootstrap_state_survives_a_restart(config):
     """The saved state also decides where the log is kept."""
     async with open_data_directory(config) as home:
-        founding = evolve(home.founding, founders=[home.founding.me], agreed=True)
-        await home.remember(founding)
+        state = evolve(home.state, voters=[home.state.me], agreed=True)
+        await home.remember(state)
         assert isinstance(home.open_storage(), JournalStorage)
     async with open_data_directory(evolve(config, bootstrap_expect=0)) as home:
-        assert founding == home.founding
+        assert state == home.state
     async with open_data_directory(evolve(config, data_dir=None)) as home:
         assert isinstance(home.open_storage(), MemoryStorage)
 
@@ -69,7 +69,7 @@ async def test_an_empty_directory_needs_bootstrap_or_join(config):
     async with open_data_directory(
         evolve(config, bootstrap_expect=0, join=["127.0.0.1:1"])
     ) as home:
-        assert "" == home.founding.digest
+        assert "" == home.state.digest
 
 
 async def test_a_path_that_is_not_a_directory_is_refused(config, tmp_path):

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
+from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
-from catalog.requests.agent import Member, MemberHealth
-from catalog.values.model import Node, Role
+from catalog.values.model import Node
 
 
 @pytest.mark.parametrize(

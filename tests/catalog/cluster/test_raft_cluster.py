@@ -6,7 +6,7 @@ import pytest
 
 from catalog import Unavailable
 from catalog.cluster.operator import Health
-from catalog.requests.agent import JoinOthers
+from catalog.cluster.requests import JoinGossip
 
 
 async def test_agents_stay_with_their_first_cluster(agents, eventually, tmp_path, caplog):
@@ -15,7 +15,7 @@ async def test_agents_stay_with_their_first_cluster(agents, eventually, tmp_path
     await one.put("owner", b"s1")
     await two.put("owner", b"s2")
     client = await agents.start("c", join=[two.address], data_dir=tmp_path)
-    await one.ask(JoinOthers((two.address,)))
+    await one.ask(JoinGossip((two.address,)))
 
     async def knows_all():
         return len(await client.members()) == 3 and (tmp_path / "raft-cluster").exists()

@@ -14,8 +14,8 @@ import trio
 import rumor
 from benchmarks.cluster import free_ports
 from catalog import connect
+from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction, Leave, Reload
 from catalog.features.services.reconcile import SERVERS
-from catalog.requests.agent import ChangeKeys, JoinOthers, KeyAction, Leave, Reload
 
 PATIENCE = 40.0
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
@@ -85,25 +85,25 @@ async def test_a_join_request_merges_two_gossip_pools(agents, unused_address):
     """The error names an address that does not answer."""
     first = await agents.start("s1", server=True, bootstrap_expect=1)
     client = await agents.start("c1")
-    assert 1 == await client.ask(JoinOthers((first.address,)))
+    assert 1 == await client.ask(JoinGossip((first.address,)))
     assert 2 == len(await client.members())
     with pytest.raises(Exception, match="no seed answered"):
-        await client.ask(JoinOthers((unused_address,)))
+        await client.ask(JoinGossip((unused_address,)))
 
 
 async def test_keys_of_gossip_are_changed_everywhere_and_kept(agents, tmp_path):
     """One request changes them. An agent without keys refuses the request."""
     plain = await agents.start("p1", server=True, bootstrap_expect=1)
     with pytest.raises(ValueError, match="no keyring"):
-        await plain.ask(ChangeKeys())
+        await plain.ask(ChangeKeyring())
     first = await agents.start_server("s1", bootstrap_expect=1, encrypt=ENCRYPT)
     second = await agents.start("c1", join=[first.address], encrypt=ENCRYPT)
     new = rumor.Keyring.new_key()
     with trio.fail_after(PATIENCE):
-        report = await second.ask(ChangeKeys(KeyAction.ROTATE, new))
+        report = await second.ask(ChangeKeyring(KeyAction.ROTATE, new))
 
     expected = (2, {rumor.Keyring.fingerprint(new): 2}, ())
     assert expected == (report.members, report.keys, report.silent)
     assert base64.b64encode(new).decode() in (tmp_path / "s1" / "keyring.json").read_text()
     with pytest.raises(ValueError, match="a key is"):
-        await second.ask(ChangeKeys(KeyAction.USE, b"short"))
+        await second.ask(ChangeKeyring(KeyAction.USE, b"short"))

@@ -16,10 +16,10 @@ import trustme
 import quorum
 import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
-from catalog.cluster.autopilot_config import Rules
 from catalog.cluster.operator import Peers
 from catalog.cluster.raft_tls import ServersOnly
 from catalog.config.agent import parse_address
+from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError, StartError
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import Unreachable
@@ -28,7 +28,7 @@ from catalog.wan.requests import Datacenters
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.certificates import certificate_names
 
-RULES = Rules(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
+RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
 ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catalog"
 

@@ -6,13 +6,12 @@ from math import inf
 
 import pytest
 
-from catalog.cluster.autopilot_config import Rules, RulesInForce
 from catalog.cluster.operator import (
+    AddServer,
     Admission,
-    AskedRules,
+    GetAutopilotConfig,
     Health,
     HealthReport,
-    Join,
     OpenSnapshot,
     Peer,
     Peers,
@@ -25,6 +24,25 @@ from catalog.cluster.operator import (
     TransferLeadership,
     UpdateCoordinate,
 )
+from catalog.cluster.requests import (
+    AgentDetails,
+    AgentInfo,
+    ChangeKeyring,
+    ForceLeave,
+    Info,
+    InspectAgent,
+    InspectCluster,
+    JoinGossip,
+    KeyAction,
+    KeysReport,
+    Leave,
+    Member,
+    MemberHealth,
+    Members,
+    Metrics,
+    Reload,
+)
+from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.requests import (
     Access,
@@ -68,24 +86,6 @@ from catalog.features.local.requests import (
     Report,
 )
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
-from catalog.requests.agent import (
-    AgentDetails,
-    AgentInfo,
-    ChangeKeys,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    JoinOthers,
-    KeyAction,
-    KeysReport,
-    Leave,
-    Member,
-    MemberHealth,
-    Members,
-    Metrics,
-    Reload,
-)
 from catalog.requests.reads import (
     AskedQuery,
     AskedSession,
@@ -210,18 +210,18 @@ EXAMPLES = [
     (InspectCluster(), AgentInfo("n", Role.CLIENT, "h:1", "dc1", "c", "1")),
     (Leave(), None),
     (ForceLeave("n"), None),
-    (JoinOthers(("h:1", "h:2")), 2),
+    (JoinGossip(("h:1", "h:2")), 2),
     (Reload(), ("log_level is debug",)),
     (Metrics(), "# HELP"),
-    (ChangeKeys(KeyAction.USE, bytes(32), True), KeysReport(3, {"a": 3}, {"a": 2}, ("n",))),
+    (ChangeKeyring(KeyAction.USE, bytes(32), True), KeysReport(3, {"a": 3}, {"a": 2}, ("n",))),
     (FireEvent("deploy", b"v2", service="web"), EVENT),
     (Events("deploy", 3, 5.0), EventList((EVENT,), 4)),
-    (Join("s", "digest"), Admission("digest", 3)),
+    (AddServer("s", "digest"), Admission("digest", 3)),
     (Peers(STALE), PeersReport(7, (Peer("s", "h:1", True, False),))),
     (RemovePeer("s"), 8),
     (TransferLeadership("s"), "s"),
     (Health(), HealthReport(True, 1, 1, (HEALTH,))),
-    (AskedRules(), RulesInForce(Rules(interval=5), 3, 4)),
+    (GetAutopilotConfig(), AutopilotConfigInForce(AutopilotConfig(interval=5), 3, 4)),
     (OpenSnapshot(), SnapshotMark("token", 7, 100, b"digest")),
     (ReadSnapshot("token", 5), b"chunk"),
     (RestoreChunk("id", 1, b"chunk", b"digest"), Applied(7)),

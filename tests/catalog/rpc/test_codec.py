@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ProtocolError
 from catalog.rpc import codec as wire
 from catalog.values import commands, model, results
@@ -101,8 +101,8 @@ operations = st.one_of(
         ),
     ),
     st.builds(
-        commands.SetRules,
-        st.builds(Rules, interval=st.floats(1, 9), voters_min=st.integers(0, 9)),
+        commands.SetAutopilotConfig,
+        st.builds(AutopilotConfig, interval=st.floats(1, 9), voters_min=st.integers(0, 9)),
         cas=st.none() | indexes,
     ),
     st.builds(
@@ -203,7 +203,7 @@ def test_tags_are_frozen() -> None:
         "SetQuery": "set-query",
         "DeleteQuery": "delete-query",
         "SetCoordinates": "set-coordinates",
-        "SetRules": "set-rules",
+        "SetAutopilotConfig": "set-autopilot-config",
         "RecordLeader": "record-leader",
         "RecordAgent": "record-agent",
         "RecordExpiry": "record-expiry",

@@ -9,8 +9,8 @@ import pytest
 import trio
 import trio.testing
 
+from catalog.cluster.requests import Members
 from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
-from catalog.requests.agent import Members
 from catalog.requests.reads import FollowedNews, FollowMany, Get, GetNode, Keys, Lookup, Reply
 from catalog.rpc import serving
 from catalog.rpc.codec import Packed, dumps, unpacked

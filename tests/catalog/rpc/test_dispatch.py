@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.cluster.operator import Join, Peers
+from catalog.cluster.operator import AddServer, Peers
+from catalog.cluster.requests import Info, Leave, Members, Metrics
 from catalog.features.events.requests import FireEvent
 from catalog.features.local.requests import Heartbeat, Register
-from catalog.requests.agent import Info, Leave, Members, Metrics
 from catalog.requests.reads import Get
 from catalog.requests.table import REQUESTS
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
@@ -54,7 +54,7 @@ def dispatcher() -> Dispatcher:
         (Info(datacenter="a"), "agent"),
         (Get("k"), "servers"),
         (Get("k", datacenter="a"), "servers"),
-        (Join("s9", ""), "servers"),
+        (AddServer("s9", ""), "servers"),
     ],
 )
 async def test_a_request_goes_where_its_declaration_says(dispatcher, request_, answerer):
@@ -69,7 +69,8 @@ def test_any_server_of_a_data_centre_can_answer_these(request_):
 
 
 @pytest.mark.parametrize(
-    "request_", [Register(Service("web")), Heartbeat("web"), Leave(), Metrics(), Join("s9", "")]
+    "request_",
+    [Register(Service("web")), Heartbeat("web"), Leave(), Metrics(), AddServer("s9", "")],
 )
 def test_requests_about_one_agent_are_not_forwarded(request_):
     """A server cannot join another data centre's Raft cluster either."""
@@ -98,7 +99,7 @@ def test_few_requests_about_one_agent_can_be_forwarded():
         "Info",
         "FireEvent",
         "Events",
-        "ChangeKeys",
+        "ChangeKeyring",
         "GossipServices",
         "InspectCluster",
     } == {kind.__name__ for kind in forwardable}

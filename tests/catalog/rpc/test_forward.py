@@ -61,10 +61,10 @@ class Script:
         return self._next((address, no_forward))
 
 
-def local(replica, connections=None, founded=()) -> ServerRoute:
+def local(replica, connections=None, bootstrapped=()) -> ServerRoute:
     """The route of a server called b, whose leader may be a."""
     route = ServerRoute(
-        connections, lambda: {"a": A}, founded=lambda: founded, hold=7.0, random=Random(1)
+        connections, lambda: {"a": A}, bootstrapped=lambda: bootstrapped, hold=7.0, random=Random(1)
     )
     if replica is not None:
         route.handlers = {Write: replica.answer, Get: replica.answer}
@@ -157,7 +157,7 @@ async def test_before_the_bootstrap_the_error_gives_the_reason(autojump_clock):
 async def test_a_server_without_data_asks_one_that_has_some(autojump_clock, request_):
     """It forwards at once, and tries the next server if the first does not lead."""
     connections = Script(NotLeading("b leads"), DONE)
-    route = local(None, connections, founded=[A, B])
+    route = local(None, connections, bootstrapped=[A, B])
     begun = trio.current_time()
 
     assert DONE == await route.ask(request_)
@@ -168,7 +168,7 @@ async def test_a_server_without_data_asks_one_that_has_some(autojump_clock, requ
 async def test_a_stale_read_that_a_server_cannot_answer_goes_to_another(autojump_clock):
     """It may be a new server, which has not received the log yet."""
     connections = Script(Unreachable("gone"), DONE)
-    route = local(Script(quorum.NotLeader(None)), connections, founded=[A, B])
+    route = local(Script(quorum.NotLeader(None)), connections, bootstrapped=[A, B])
 
     assert DONE == await route.ask(Get("k", consistency=Consistency.STALE))
 

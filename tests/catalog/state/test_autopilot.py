@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from catalog.state.registry import Registry
-from catalog.values.commands import SetRules
+from catalog.values.commands import SetAutopilotConfig
 from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]
@@ -14,10 +14,15 @@ Write = Callable[..., list[Applied]]
 
 def test_rules_are_changed_by_compare_and_set(registry: Registry, write: Write) -> None:
     """A write without `cas` works too, and the create index stays."""
-    one, two, three = (Rules(voters_min=number) for number in (1, 2, 3))
+    one, two, three = (AutopilotConfig(voters_min=number) for number in (1, 2, 3))
     assert registry.rules() is None
 
-    answers = write(registry, SetRules(one, cas=0), SetRules(two, cas=0), SetRules(three))
+    answers = write(
+        registry,
+        SetAutopilotConfig(one, cas=0),
+        SetAutopilotConfig(two, cas=0),
+        SetAutopilotConfig(three),
+    )
 
     assert [None, Refusal.CONFLICT, None] == [answer.refusal for answer in answers]
     found = registry.rules()
@@ -27,7 +32,7 @@ def test_rules_are_changed_by_compare_and_set(registry: Registry, write: Write) 
 
 def test_rules_are_part_of_the_snapshot(registry: Registry, write: Write) -> None:
     """The snapshot includes their indexes."""
-    write(registry, SetRules(Rules(voters_min=5)))
+    write(registry, SetAutopilotConfig(AutopilotConfig(voters_min=5)))
     again = Registry()
     again.restore(registry.to_bytes())
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.state.registry import Registry
 from catalog.values.commands import (
@@ -27,10 +27,10 @@ from catalog.values.commands import (
     RegisterCheck,
     RegisterNode,
     RegisterService,
+    SetAutopilotConfig,
     SetCoordinates,
     SetNodeHealth,
     SetQuery,
-    SetRules,
     Transaction,
 )
 from catalog.values.model import CheckState, Coordinate, Node, Service, Session, Status
@@ -100,7 +100,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
                 DestroySession("s"),
                 RegisterNode(Node("n2", "h")),
                 SetCoordinates([Coordinate("n2", (1.0, 1.0))]),
-                SetRules(Rules(voters_min=3)),
+                SetAutopilotConfig(AutopilotConfig(voters_min=3)),
                 SetQuery(PreparedQuery("q2", QueryService("web"), "other")),
                 DeregisterNode("n1"),
                 PutKey("a", b"3", cas=77),

@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from catalog.cluster import autopilot_config as autopilot
+from catalog.config import autopilot
 from catalog.features.acl import values as access
 from catalog.features.queries import values as prepared_queries
 from catalog.features.services import checks
@@ -134,14 +134,14 @@ Role.modify_index=0
 Role.policies=()
 Rule.name=
 Rule.prefix=False
-Rules.contact_seconds_max=0.2
-Rules.interval=2.0
-Rules.remove_lost=True
-Rules.stable_seconds=10.0
-Rules.trailing_entries_max=250
-Rules.voters_min=0
-RulesInForce.create_index=0
-RulesInForce.modify_index=0
+AutopilotConfig.contact_seconds_max=0.2
+AutopilotConfig.interval=2.0
+AutopilotConfig.remove_lost=True
+AutopilotConfig.stable_seconds=10.0
+AutopilotConfig.trailing_entries_max=250
+AutopilotConfig.voters_min=0
+AutopilotConfigInForce.create_index=0
+AutopilotConfigInForce.modify_index=0
 ScriptCheck.timeout=30.0
 Service.address=
 Service.checks=()
@@ -170,7 +170,7 @@ SetCheck.output=
 SetNodeHealth.output=
 SetPolicy.cas=None
 SetRole.cas=None
-SetRules.cas=None
+SetAutopilotConfig.cas=None
 SetToken.cas=None
 Template.regexp=
 Template.remove_empty_tags=False

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
-from catalog.requests.agent import MemberHealth
-from catalog.values.model import Role
+from catalog.cluster.requests import MemberHealth, Role
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.view import WanMember
 

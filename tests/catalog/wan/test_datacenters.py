@@ -12,10 +12,10 @@ import trio
 
 import rumor
 from catalog import Agent, MemberHealth, NoPath, Service, StartError, Unavailable, View, connect
+from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
 from catalog.compose import WAN_MEMBERS
 from catalog.errors import NoServers
 from catalog.features.services.reconcile import SERVERS
-from catalog.requests.agent import ChangeKeys, JoinOthers, KeyAction
 from catalog.rpc.connections import open_connections
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from rumor.snapshot import read
@@ -199,7 +199,7 @@ async def test_agents_of_two_data_centres_do_not_gossip(agents, pair):
         async with agents.open("c1", datacenter="b", join=[one.address], retry_join=30.0):
             pass
     with pytest.raises(Unavailable, match=says):
-        await two.ask(JoinOthers((one.address,)))
+        await two.ask(JoinGossip((one.address,)))
 
     assert ["s2"] == [member.name for member in await two.members()]
 
@@ -234,7 +234,7 @@ async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     one = await agents.start_server("s1", bootstrap_expect=1, **settings("a", encrypt_wan=old))
     two = await agents.start_server("s2", bootstrap_expect=1, **settings("b", one, encrypt_wan=old))
     await until(one, s1_a=ALIVE, s2_b=ALIVE)
-    report = await two.ask(ChangeKeys(KeyAction.ROTATE, base64.b64decode(new), wan=True))
+    report = await two.ask(ChangeKeyring(KeyAction.ROTATE, base64.b64decode(new), wan=True))
     assert (2, 1) == (report.members, len(report.keys))
     await crash("s2")
     await until(one, s1_a=ALIVE, s2_b=FAILED)
@@ -242,7 +242,7 @@ async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     await until(one, s1_a=ALIVE, s2_b=ALIVE)
 
     with pytest.raises(ValueError, match="no keyring"):
-        await one.ask(ChangeKeys())
+        await one.ask(ChangeKeyring())
 
 
 async def test_wan_traffic_leaves_from_the_wan_address(agents):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from catalog.requests.agent import MemberHealth
+from catalog.cluster.requests import MemberHealth
 from catalog.wan.view import WanMember, WanView
 from rumor.core.coordinates import ORIGIN
 

@@ -31,8 +31,8 @@ from attrs import define, field
 
 import quorum
 import rumor
-from catalog.cluster.autopilot_config import Rules
 from catalog.config.agent import AgentConfig, format_address
+from catalog.config.autopilot import AutopilotConfig
 from catalog.values.commands import DeregisterCheck, DeregisterService
 from catalog.values.model import Status
 from catalog.watch.subscriptions import Subscription
@@ -88,7 +88,7 @@ def config_of(name: str, datacenter: str) -> AgentConfig:
         raft=RAFT,
         sync_interval=5.0,
         reconcile_interval=5.0,
-        autopilot=Rules(interval=2.0),
+        autopilot=AutopilotConfig(interval=2.0),
     )
 
 

@@ -23,9 +23,9 @@ from attrs import evolve, frozen
 import catalog
 from catalog import AgentConfig, CatalogError
 from catalog.cluster.operator import ReadSnapshot, RemovePeer, RestoreChunk
+from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
-from catalog.requests.agent import ForceLeave, JoinOthers, Leave
 from catalog.requests.writes import Write
 from catalog.rpc.request import REQUESTS, Request
 from catalog.values.commands import Command
@@ -35,7 +35,7 @@ __all__ = ["FuzzReport", "fuzz"]
 
 SERVERS: Final = ("a", "b", "web")
 """Names that `Extremes` uses as well, so that requests concern existing nodes."""
-SPARED: Final = (Leave, ForceLeave, JoinOthers, RemovePeer, SetAgentToken)
+SPARED: Final = (Leave, ForceLeave, JoinGossip, RemovePeer, SetAgentToken)
 """Requests that are meant to take servers out of the cluster, or their permissions away."""
 WAIT_SECONDS: Final = 0.01
 """The timeout of blocking queries, in seconds."""

@@ -2,7 +2,7 @@
 
 It is composed as in production (`catalog.compose`), of the same parts: Raft with its driver, gossip
 with its driver, the registry, all tasks of servers and agents. Sockets, TLS and files are models.
-The founding of the cluster is left out: its three servers know each other from the start.
+The bootstrap of the cluster is left out: its three servers know each other from the start.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import quorum
 import rumor
 from catalog import agent as shipped
 from catalog.api import Catalog
-from catalog.cluster.bootstrap import Founder, Founding
+from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.compose import compose
@@ -70,14 +70,14 @@ class Lan:
         """The unique names of all machines."""
         return tuple(id_of(name, self.datacenter) for name in (*self.servers, *self.clients))
 
-    def founding(self, name: str) -> Founding:
+    def bootstrap_state(self, name: str) -> BootstrapState:
         """Return an agent's stored bootstrap state; a client agent has none."""
         if name not in self.servers:
-            return Founding(Founder(name, ""), CLUSTER)
+            return BootstrapState(InitialVoter(name, ""), CLUSTER)
         founders = {
-            one: Founder(one, f"nonce-{id_of(one, self.datacenter)}") for one in self.servers
+            one: InitialVoter(one, f"nonce-{id_of(one, self.datacenter)}") for one in self.servers
         }
-        return Founding(founders[name], CLUSTER, tuple(founders.values()), agreed=True)
+        return BootstrapState(founders[name], CLUSTER, tuple(founders.values()), agreed=True)
 
 
 class Watcher(Protocol):
@@ -229,7 +229,7 @@ class Site:
             compose(
                 self.config,
                 Sockets(self, address_of(self.name)),
-                SimulatedDataDirectory(None, self.lan.founding(self.name), self.disk),
+                SimulatedDataDirectory(None, self.lan.bootstrap_state(self.name), self.disk),
                 wan=wan,
                 random=random,
                 machine=partial(WatchedMachine, self.name, self.watch),

@@ -29,11 +29,11 @@ from catalog.values.commands import (
     RegisterNode,
     RegisterService,
     Release,
+    SetAutopilotConfig,
     SetCheck,
     SetCoordinates,
     SetNodeHealth,
     SetQuery,
-    SetRules,
     Step,
     Transaction,
 )
@@ -114,7 +114,7 @@ def needs_of_step(operation: Step, facts: Facts) -> Iterable[Need]:
             return (*own, *_of_query(facts.query(query.id)))
         case DeleteQuery(query_id):
             return _of_query(facts.query(query_id))
-        case SetRules():
+        case SetAutopilotConfig():
             return (Need("operator", WRITE),)
         case _:
             assert_never(operation)

@@ -11,13 +11,13 @@ from typing import Any, Final
 
 from attrs import define
 
+from catalog.cluster.requests import Member
 from catalog.features.acl.credentials import public_check, public_service
 from catalog.features.acl.resolver import Caller
 from catalog.features.acl.values import ANONYMOUS, HIDDEN, ResolvedToken, Token
 from catalog.features.events.requests import Event, EventList
 from catalog.features.local.requests import LocalCheck
 from catalog.features.queries.values import PreparedQuery, QueryResult
-from catalog.requests.agent import Member
 from catalog.requests.reads import Keys, Reply
 from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import Request

@@ -12,13 +12,13 @@ import trio
 from attrs import Factory, define, evolve
 
 from catalog.cluster.members import KnownAgents
+from catalog.cluster.requests import MemberHealth
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
 from catalog.features.history.server import MayRead, Reader, is_visible
 from catalog.features.history.values import HistoryEvent, HistoryKind, Problem
 from catalog.features.services.checks import SEVERITY
 from catalog.features.services.table import tags_of
-from catalog.requests.agent import MemberHealth
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
 from catalog.values.model import Instance, NodeView, Status, worst

@@ -27,8 +27,8 @@ from typing import Final
 
 from attrs import Factory, define
 
+from catalog.cluster.requests import MemberHealth
 from catalog.features.services.reconcile import FAILED, MemberView
-from catalog.requests.agent import MemberHealth
 from catalog.values.commands import DeregisterNode, Operation, SetNodeHealth
 from catalog.values.model import GOSSIP_CHECK, KEPT_OUTPUT, CheckState, NodeView, Status
 

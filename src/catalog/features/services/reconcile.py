@@ -21,7 +21,7 @@ from typing import Final, assert_never
 
 from attrs import evolve, frozen
 
-from catalog.requests.agent import MemberHealth
+from catalog.cluster.requests import MemberHealth
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeregisterNode,

@@ -32,8 +32,8 @@ from typing import Any, Final
 import trio
 from attrs import evolve, frozen
 
+from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
-from catalog.requests.agent import Info
 from catalog.requests.reads import Consistency, Get, Items, Read
 from catalog.requests.writes import RenewSession, Write
 from catalog.rpc.request import Ask

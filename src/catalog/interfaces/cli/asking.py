@@ -12,11 +12,11 @@ from typing import TypeVar
 import trio
 
 import catalog
+from catalog.cluster.requests import Info
 from catalog.interfaces.cli.exit_status import FAILED, NO_AGENT, USAGE, Failure, sentence
 from catalog.interfaces.cli.local_agent import locate
 from catalog.interfaces.cli.operating_arguments import HOUSEKEEPING
 from catalog.interfaces.cli.parser import TOKEN_VARIABLE
-from catalog.requests.agent import Info
 from quorumkit.errors import first_error
 
 __all__ = ["ask"]

@@ -15,10 +15,10 @@ from attrs import NOTHING, Attribute, asdict, field, fields, frozen
 
 import quorum
 import rumor
-from catalog.cluster.autopilot_config import Rules
 from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
 from catalog.config.agent import RAFT, AgentConfig, parse_address
+from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.services.checks import Check
 from catalog.interfaces.dns.settings import DnsSettings
@@ -31,7 +31,7 @@ LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 CHECKS: Final = {kind.KIND: kind for kind in get_args(Check)}
 TABLES: Final[Mapping[str, Any]] = {
     "acl": AccessConfig(),
-    "autopilot": Rules(),
+    "autopilot": AutopilotConfig(),
     "raft": RAFT,
     "gossip": rumor.Config(),
     "gossip_wan": rumor.Config.wan(),
@@ -185,9 +185,9 @@ def parse_settings(text: str) -> Settings:
     return settings
 
 
-def change_rules(rules: Rules, text: str) -> Rules:
+def change_rules(rules: AutopilotConfig, text: str) -> AutopilotConfig:
     """Apply lines of `[autopilot]` to the rules; raise `ValueError` if they are invalid."""
-    changed: Rules = _changed(rules, tomllib.loads(text), "[autopilot]")
+    changed: AutopilotConfig = _changed(rules, tomllib.loads(text), "[autopilot]")
     return changed
 
 

@@ -10,12 +10,12 @@ import attrs
 
 import catalog
 from catalog.cluster.operator import Health, HealthReport, ServerHealth
+from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
 from catalog.interfaces.cli.queries import consistency
-from catalog.requests.agent import Info
 
 __all__ = ["problem_of", "run"]
 

@@ -10,10 +10,19 @@ import attrs
 
 import catalog
 from catalog.cluster.operator import (
-    AskedRules,
+    GetAutopilotConfig,
     Peers,
     RemovePeer,
     TransferLeadership,
+)
+from catalog.cluster.requests import (
+    ChangeKeyring,
+    ForceLeave,
+    JoinGossip,
+    KeyAction,
+    Leave,
+    Metrics,
+    Reload,
 )
 from catalog.features.events.requests import Events, FireEvent
 from catalog.interfaces.cli import health
@@ -21,18 +30,9 @@ from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
 from catalog.interfaces.cli.queries import consistency
-from catalog.requests.agent import (
-    ChangeKeys,
-    ForceLeave,
-    JoinOthers,
-    KeyAction,
-    Leave,
-    Metrics,
-    Reload,
-)
 from catalog.requests.writes import Write
 from catalog.snapshots import restore, save, unpack
-from catalog.values.commands import SetRules
+from catalog.values.commands import SetAutopilotConfig
 from catalog.wan.requests import ForceLeaveWan, JoinWan
 from quorumkit.durable_files import write_durably
 
@@ -79,7 +79,7 @@ async def _change(client: catalog.Catalog, options: argparse.Namespace) -> None:
 
 
 async def _rules(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = await client.ask(AskedRules())
+    found = await client.ask(GetAutopilotConfig())
     rules = found.rules
     if options.rules:
         from catalog.interfaces.cli.config_file import change_rules  # noqa: PLC0415 - slow import
@@ -88,7 +88,7 @@ async def _rules(client: catalog.Catalog, options: argparse.Namespace) -> None:
             rules = change_rules(rules, "\n".join(options.rules))
         except ValueError as error:
             raise Failure(f"operator autopilot: {sentence(error)}", USAGE) from None
-        applied = await client.ask(Write(SetRules(rules, cas=found.modify_index)))
+        applied = await client.ask(Write(SetAutopilotConfig(rules, cas=found.modify_index)))
         if not applied.ok:  # another operator changed them a moment ago
             raise catalog.Refused(applied)
     if options.json:
@@ -167,7 +167,7 @@ async def _keyring(client: catalog.Catalog, options: argparse.Namespace) -> None
             key = base64.b64decode(text, validate=True)
         except ValueError:
             raise Failure(f"keyring {options.verb}: the key is not base64", USAGE) from None
-    report = await client.ask(ChangeKeys(action, key, wan=options.wan, force=options.force))
+    report = await client.ask(ChangeKeyring(action, key, wan=options.wan, force=options.force))
     if options.json:
         print_json(attrs.asdict(report))
         return
@@ -194,7 +194,7 @@ async def _housekeep(client: catalog.Catalog, options: argparse.Namespace) -> No
         case "metrics":
             sys.stdout.write(await client.ask(Metrics()))
         case "join":
-            join = JoinWan if options.wan else JoinOthers
+            join = JoinWan if options.wan else JoinGossip
             count = await client.ask(join(tuple(options.addresses)))
             say(f"{count} of {len(options.addresses)} answered")
         case _:

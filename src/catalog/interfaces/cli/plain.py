@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from catalog.cluster.requests import Member
 from catalog.features.events.requests import Event
-from catalog.requests.agent import Member
 from catalog.values.keys import KeyChange
 from catalog.values.model import (
     Change,

@@ -6,11 +6,11 @@ import argparse
 from math import isfinite
 
 import catalog
+from catalog.cluster.requests import Info, Member, MemberHealth
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.requests.agent import Info, Member, MemberHealth
 from catalog.requests.reads import Consistency, Coordinates
 from catalog.values.model import CheckState, Instance, Status
 from catalog.wan.requests import Datacenters

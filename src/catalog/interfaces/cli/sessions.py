@@ -5,12 +5,12 @@ from __future__ import annotations
 import argparse
 
 import catalog
+from catalog.cluster.requests import Info
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.interfaces.cli.queries import consistency
-from catalog.requests.agent import Info
 from catalog.requests.reads import AskedSession
 from catalog.requests.writes import RenewSession
 from catalog.values.keys import Behaviour, Session

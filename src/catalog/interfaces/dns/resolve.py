@@ -18,6 +18,7 @@ from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
 from catalog import Catalog
+from catalog.cluster.requests import MemberHealth, Members, Role
 from catalog.interfaces.dns.names import (
     AddressName,
     Apex,
@@ -33,9 +34,8 @@ from catalog.interfaces.dns.names import (
 from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
-from catalog.requests.agent import MemberHealth, Members
 from catalog.requests.reads import Consistency, ExecuteQuery, GetNode, Lookup, Nodes, Services
-from catalog.values.model import Instance, NodeView, Role, Status
+from catalog.values.model import Instance, NodeView, Status
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Found", "Resolver"]

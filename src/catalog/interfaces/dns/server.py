@@ -22,6 +22,7 @@ from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
 from catalog import Catalog
+from catalog.cluster.requests import Members, Role
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.errors import CatalogError, NoServers, StartError
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
@@ -46,9 +47,7 @@ from catalog.interfaces.dns.replies import (
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
-from catalog.requests.agent import Members
 from catalog.rpc.request import CALLER_ADDRESS
-from catalog.values.model import Role
 from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host
 

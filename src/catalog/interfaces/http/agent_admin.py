@@ -7,6 +7,20 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog.cluster.requests import (
+    AgentInfo,
+    ForceLeave,
+    Info,
+    InspectAgent,
+    JoinGossip,
+    Leave,
+    Member,
+    MemberHealth,
+    Members,
+    Metrics,
+    Reload,
+    Role,
+)
 from catalog.config.agent import PORT, PORT_WAN, format_address, parse_address
 from catalog.errors import ConfigError
 from catalog.interfaces.filters import ANY_KEY
@@ -16,20 +30,6 @@ from catalog.interfaces.http.registry import filter_of
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.status import leader_address
 from catalog.interfaces.http.to_json import CONSUL_VERSION
-from catalog.requests.agent import (
-    AgentInfo,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    JoinOthers,
-    Leave,
-    Member,
-    MemberHealth,
-    Members,
-    Metrics,
-    Reload,
-)
-from catalog.values.model import Role
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 
 __all__ = [
@@ -154,7 +154,7 @@ async def join(call: Call) -> Response:
     address, wan = call.part("address", missing="Missing address"), call.flag("wan")
     if address.count(":") != 1 and "]:" not in address:  # it has no port
         address = format_address((address.strip("[]"), PORT_WAN if wan else PORT))
-    await call.ask(JoinWan((address,)) if wan else JoinOthers((address,)))
+    await call.ask(JoinWan((address,)) if wan else JoinGossip((address,)))
     return empty()
 
 

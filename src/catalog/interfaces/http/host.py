@@ -10,8 +10,8 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.cluster.requests import InspectCluster
 from catalog.interfaces.http.endpoint import Call
-from catalog.requests.agent import InspectCluster
 
 __all__ = ["host"]
 

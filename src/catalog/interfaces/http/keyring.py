@@ -13,12 +13,12 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import NoPath
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty
-from catalog.requests.agent import ChangeKeys, KeyAction, KeysReport
 
 __all__ = ["install", "listing", "remove", "use"]
 
@@ -27,8 +27,8 @@ async def listing(call: Call) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""
     rings = []
     with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
-        rings.append(_ring(call, await _ask(call, ChangeKeys(wan=True)), wan=True))
-    rings.append(_ring(call, await _ask(call, ChangeKeys()), wan=False))
+        rings.append(_ring(call, await _ask(call, ChangeKeyring(wan=True)), wan=True))
+    rings.append(_ring(call, await _ask(call, ChangeKeyring()), wan=False))
     return call.json(rings)
 
 
@@ -64,11 +64,11 @@ async def _change(call: Call, action: KeyAction) -> Response:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
         raise HttpError(400, f"Key is not valid base64: {error}; nothing was changed") from None
-    await _ask(call, ChangeKeys(action, key, wan=call.flag("wan"), force=call.flag("force")))
+    await _ask(call, ChangeKeyring(action, key, wan=call.flag("wan"), force=call.flag("force")))
     return empty()
 
 
-async def _ask(call: Call, request: ChangeKeys) -> KeysReport:
+async def _ask(call: Call, request: ChangeKeyring) -> KeysReport:
     try:
         return await call.ask(request)
     except ValueError as error:  # the agent has no keys, or not this one: 500 in Consul

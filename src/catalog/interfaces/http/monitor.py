@@ -15,9 +15,9 @@ import trio
 from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
+from catalog.cluster.requests import InspectAgent
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.requests.agent import InspectAgent
 
 __all__ = ["monitor"]
 

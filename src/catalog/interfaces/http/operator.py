@@ -8,9 +8,8 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from catalog.cluster.autopilot_config import Rules
 from catalog.cluster.operator import (
-    AskedRules,
+    GetAutopilotConfig,
     Health,
     HealthReport,
     Peers,
@@ -18,15 +17,16 @@ from catalog.cluster.operator import (
     ServerHealth,
     TransferLeadership,
 )
+from catalog.cluster.requests import InspectCluster
+from catalog.config.autopilot import AutopilotConfig
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
-from catalog.requests.agent import InspectCluster
 from catalog.requests.reads import Consistency, Nodes
-from catalog.values.commands import SetRules
+from catalog.values.commands import SetAutopilotConfig
 from catalog.values.results import Refusal
 
 __all__ = [
@@ -123,7 +123,7 @@ def _server(one: ServerHealth) -> dict[str, Any]:
 
 async def rules(call: Call) -> Response:
     """Return the configuration of the autopilot."""
-    found = await call.ask(AskedRules())
+    found = await call.ask(GetAutopilotConfig())
     return call.json(
         {
             "CleanupDeadServers": found.rules.remove_lost,
@@ -146,8 +146,8 @@ async def set_rules(call: Call) -> Response:
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
-    usual, now = Rules(), (await call.ask(AskedRules())).rules
-    new = Rules(
+    usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).rules
+    new = AutopilotConfig(
         interval=now.interval,
         remove_lost=fields.flag("CleanupDeadServers", usual.remove_lost),
         contact_seconds_max=fields.duration("LastContactThreshold") or usual.contact_seconds_max,
@@ -155,7 +155,7 @@ async def set_rules(call: Call) -> Response:
         voters_min=fields.number("MinQuorum", usual.voters_min),
         stable_seconds=fields.duration("ServerStabilizationTime") or usual.stable_seconds,
     )
-    command = SetRules(new, cas=call.number("cas"))
+    command = SetAutopilotConfig(new, cas=call.number("cas"))
     return call.json(await write(call, command, no={Refusal.CONFLICT}))
 
 

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog.cluster.requests import Info
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
-from catalog.requests.agent import Info
 from catalog.requests.reads import AskedSession, Sessions
 from catalog.requests.writes import RenewSession
 from catalog.values.commands import CreateSession, DestroySession

@@ -10,11 +10,10 @@ from __future__ import annotations
 from typing import Any
 
 from catalog import Behaviour, CheckState, Node, Service, Status, TtlCheck
-from catalog.cluster.autopilot_config import Rules
 from catalog.cluster.operator import (
-    AskedRules,
+    AddServer,
+    GetAutopilotConfig,
     Health,
-    Join,
     OpenSnapshot,
     Peers,
     ReadSnapshot,
@@ -23,6 +22,20 @@ from catalog.cluster.operator import (
     TransferLeadership,
     UpdateCoordinate,
 )
+from catalog.cluster.requests import (
+    ChangeKeyring,
+    ForceLeave,
+    Info,
+    InspectAgent,
+    InspectCluster,
+    JoinGossip,
+    KeyAction,
+    Leave,
+    Members,
+    Metrics,
+    Reload,
+)
+from catalog.config.autopilot import AutopilotConfig
 from catalog.features.acl.requests import (
     AgentToken,
     Authorize,
@@ -57,19 +70,6 @@ from catalog.features.local.requests import (
     Report,
 )
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.agent import (
-    ChangeKeys,
-    ForceLeave,
-    Info,
-    InspectAgent,
-    InspectCluster,
-    JoinOthers,
-    KeyAction,
-    Leave,
-    Members,
-    Metrics,
-    Reload,
-)
 from catalog.requests.reads import (
     AskedQuery,
     AskedSession,
@@ -178,11 +178,11 @@ STEPS: dict[str, list[Any]] = {
     "session:write:node-x": [c.CreateSession(SESSION), c.DestroySession(ID)],
     "query:write:qa": [c.SetQuery(QUERY), c.DeleteQuery(ID)],
     "query:write:qa service:read:new": [c.SetQuery(PreparedQuery(ID, QueryService("new")))],
-    "operator:write": [c.SetRules(Rules())],
+    "operator:write": [c.SetAutopilotConfig(AutopilotConfig())],
 }  # fmt: skip
 
 REQUESTS: dict[str, list[Request[Any]]] = {
-    OPEN: [Info(), Peers(), Datacenters(), Join("s9", "other"), Bootstrap()],
+    OPEN: [Info(), Peers(), Datacenters(), AddServer("s9", "other"), Bootstrap()],
     "": [
         Members(), Lookup("sv-a"), Lookup("sv-ab", max_age=60), Services(), Nodes(),
         GossipServices(),
@@ -210,13 +210,13 @@ REQUESTS: dict[str, list[Request[Any]]] = {
     "query:read:qa": [AskedQuery(ID)],
     "event:write:ev": [FireEvent("ev")],
     "agent:read:n1": [Metrics(), InspectAgent()],
-    "agent:write:n1": [Leave(), Reload(), JoinOthers(("127.0.0.1:1",)),
+    "agent:write:n1": [Leave(), Reload(), JoinGossip(("127.0.0.1:1",)),
                        SetAgentToken(AgentToken.REPLICATION, "x")],
-    "operator:read": [Health(), AskedRules(), InspectCluster()],
+    "operator:read": [Health(), GetAutopilotConfig(), InspectCluster()],
     "operator:write": [RemovePeer("s9"), TransferLeadership("s9"), ForceLeave("s9"),
                        JoinWan(("127.0.0.1:1",)), ForceLeaveWan("s9.dc1")],
-    "keyring:read": [ChangeKeys()],
-    "keyring:write": [ChangeKeys(KeyAction.ROTATE, bytes(32))],
+    "keyring:read": [ChangeKeyring()],
+    "keyring:write": [ChangeKeyring(KeyAction.ROTATE, bytes(32))],
     "acl:read": [Tokens(), Policies(), Roles(), ResolveToken(ANONYMOUS),
                  Authorize((), ANONYMOUS)],
     "acl:write": [ChangeAccess(DeleteRole(ID)), OpenSnapshot(), ReadSnapshot("x", 0),

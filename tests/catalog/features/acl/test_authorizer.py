@@ -11,6 +11,7 @@ import trio
 
 from catalog import connect
 from catalog.cluster.operator import OpenSnapshot
+from catalog.cluster.requests import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound
 from catalog.features.acl.requests import (
@@ -25,7 +26,6 @@ from catalog.features.acl.requests import (
 from catalog.features.acl.values import DeleteToken, SetToken, Token
 from catalog.features.local.requests import Deregister, LocalServices, Register
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.agent import ChangeKeys, Members
 from catalog.requests.reads import (
     AskedQuery,
     ExecuteQuery,
@@ -275,7 +275,7 @@ async def test_secrets_are_shown_only_to_those_who_may_write_them(agent, make_to
 async def test_snapshots_and_keys_of_gossip_have_permissions_of_their_own(agent, make_token):
     """A snapshot contains all secrets."""
     secret = await make_token(agent, {"operator": "write", "acl": "read"})
-    for request in (OpenSnapshot(acl_token=secret), ChangeKeys(acl_token=secret)):
+    for request in (OpenSnapshot(acl_token=secret), ChangeKeyring(acl_token=secret)):
         with pytest.raises(PermissionDenied):
             await agent.ask(request)
 

@@ -23,7 +23,7 @@ from attrs import asdict, define, evolve
 from starlette.routing import compile_path
 
 from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
-from catalog.cluster.operator import AskedRules
+from catalog.cluster.operator import GetAutopilotConfig
 from catalog.features.acl.requests import (
     AgentToken,
     Bootstrap,
@@ -145,7 +145,7 @@ class World:
         root = self.agent.with_token("root")
         await self.agent.parts.registrations.flush()
         reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Queries(), Tokens()]
-        reads += [Policies(), Roles(), AskedRules(), LocalChecks(), LocalServices()]
+        reads += [Policies(), Roles(), GetAutopilotConfig(), LocalChecks(), LocalServices()]
         return [getattr(found := await root.ask(one), "value", found) for one in reads]
 
     async def send(self, case: Any, secret: str) -> tuple[bool, str]:

@@ -13,6 +13,7 @@ from attrs import evolve
 import rumor
 from catalog import AccessConfig, PermissionDenied, Service, TokenNotFound, connect
 from catalog.cluster.operator import Health
+from catalog.cluster.requests import InspectAgent
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.requests import (
     AgentToken,
@@ -25,7 +26,6 @@ from catalog.features.acl.requests import (
 from catalog.features.acl.server import AccessServer
 from catalog.features.acl.values import DeletePolicy, Policy, SetPolicy, SetToken, Token
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
-from catalog.requests.agent import InspectAgent
 from catalog.requests.reads import Consistency, ExecuteQuery, Get, GetNode
 from catalog.requests.writes import Write
 from catalog.rpc.codec import decode, encode

@@ -9,10 +9,10 @@ import pytest
 import trio
 from attrs import define, field
 
+from catalog.cluster.requests import Member, MemberHealth
 from catalog.errors import NoPath
 from catalog.features.queries.failover import TRY_SECONDS_MAX, candidates, execute
 from catalog.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
-from catalog.requests.agent import Member, MemberHealth
 from catalog.requests.reads import Consistency, ExecuteQuery, Reply, RunQuery
 from catalog.rpc.request import Request
 from catalog.values.model import Instance, Node, Role, Service

@@ -6,9 +6,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from catalog.cluster.requests import MemberHealth
 from catalog.features.services.protection import KEPT, Guard
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
-from catalog.requests.agent import MemberHealth
 from catalog.state.registry import Registry
 from catalog.values.commands import RegisterService, batches
 from catalog.values.model import Node, Service

@@ -9,8 +9,8 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog.cluster.requests import MemberHealth
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
-from catalog.requests.agent import MemberHealth
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.values.commands import (

@@ -10,9 +10,9 @@ import pytest
 import trio
 from attrs import evolve
 
+from catalog.cluster.requests import AgentInfo, Info
 from catalog.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
-from catalog.requests.agent import AgentInfo, Info
 from catalog.requests.reads import Read, Reply
 from catalog.requests.writes import RenewSession, Write
 from catalog.state.registry import Registry

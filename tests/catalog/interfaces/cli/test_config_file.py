@@ -8,8 +8,8 @@ import pytest
 from attrs import evolve
 
 import rumor
-from catalog.cluster.autopilot_config import Rules
 from catalog.config.agent import AgentConfig
+from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import Settings, load_settings, parse_settings
@@ -65,7 +65,7 @@ def test_a_file_can_contain_all_settings():
         retry_join=parse(["agent"]).join_timeout,
         hold=3,
         meta={"rack": "r1"},
-        autopilot=Rules(stable_seconds=30),
+        autopilot=AutopilotConfig(stable_seconds=30),
     )
 
     assert parse_settings(TEXT) == Settings(

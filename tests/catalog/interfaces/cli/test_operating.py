@@ -13,7 +13,7 @@ import trio
 import trustme
 
 from catalog import Agent, AgentConfig, open_catalog
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 from catalog.features.events.requests import Events
 from catalog.interfaces.cli import main
 
@@ -32,7 +32,7 @@ async def agent() -> AsyncIterator[Agent]:
         bootstrap_expect=1,
         bind="127.0.0.1:0",
         encrypt=KEYS[0],
-        autopilot=Rules(interval=0.05),
+        autopilot=AutopilotConfig(interval=0.05),
     )
     async with open_catalog(config) as agent:
         with trio.fail_after(LIMIT_SECONDS):

@@ -11,11 +11,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from catalog import open_catalog
+from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.agent import MemberHealth
 from catalog.rpc.request import Request
 
 READS = (

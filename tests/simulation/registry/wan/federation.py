@@ -21,9 +21,9 @@ from typing import Self
 from attrs import define, evolve
 
 import rumor
+from catalog.cluster.requests import JoinGossip
 from catalog.config.agent import AgentConfig, format_address
 from catalog.errors import CatalogError
-from catalog.requests.agent import JoinOthers
 from catalog.wan.requests import JoinWan
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
@@ -266,6 +266,6 @@ async def join_wrongly(site: Site, other: str) -> None:
     agent = site.agent
     assert isinstance(agent, Agent)
     with suppress(CatalogError):
-        await agent.ask(JoinOthers((format_address(address_of("s1", other)),)))
+        await agent.ask(JoinGossip((format_address(address_of("s1", other)),)))
     with suppress(CatalogError):
         await agent.ask(JoinWan((format_address(address_of("s1")),)))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.cluster.autopilot_config import Rules
+from catalog.config.autopilot import AutopilotConfig
 
 
 @pytest.mark.parametrize(
@@ -21,9 +21,9 @@ from catalog.cluster.autopilot_config import Rules
 def test_invalid_rules_are_named(nonsense):
     """The constructor's error names the field."""
     with pytest.raises((TypeError, ValueError), match=next(iter(nonsense))):
-        Rules(**nonsense)
+        AutopilotConfig(**nonsense)
 
 
 def test_whole_seconds_are_seconds_like_others():
     """A replica must decode a value that equals the written one."""
-    assert isinstance(Rules(stable_seconds=30).stable_seconds, float)
+    assert isinstance(AutopilotConfig(stable_seconds=30).stable_seconds, float)

@@ -12,10 +12,18 @@ from attrs.validators import instance_of
 from catalog.limits import check_name
 from catalog.rpc.needs import FILTERED, OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
 from catalog.rpc.request import Answerer, Request, request
-from catalog.values.model import Role
 
 LEAVE_SECONDS_MAX: Final = 20.0
 """The longest time that an agent needs to leave."""
+
+
+class Role(enum.Enum):
+    """The role of an agent in the cluster."""
+
+    SERVER = "server"
+    """A member of the Raft cluster."""
+    CLIENT = "client"
+    """A member of the gossip pool only; it forwards requests to a server."""
 
 
 class MemberHealth(enum.Enum):
@@ -142,7 +150,7 @@ class ForceLeave(Request[None]):
 
 @request(Answerer.AGENT, needs=on_agent(WRITE))
 @frozen
-class JoinOthers(Request[int]):
+class JoinGossip(Request[int]):
     """Join the agents at these addresses; the result is the number of agents that answered."""
 
     addresses: tuple[str, ...]
@@ -188,13 +196,13 @@ class KeysReport:
     """Agents that are alive and did not answer."""
 
 
-def _needs_of_keys(request: ChangeKeys, _facts: Facts) -> tuple[Need, ...]:
+def _needs_of_keys(request: ChangeKeyring, _facts: Facts) -> tuple[Need, ...]:
     return (Need("keyring", READ if request.action is KeyAction.LIST else WRITE),)
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=Needs(_needs_of_keys))
 @frozen
-class ChangeKeys(Request[KeysReport]):
+class ChangeKeyring(Request[KeysReport]):
     """Change the gossip encryption keys of all agents, and report which agent has which key.
 
     `Unavailable` if some living agents did not make the change; the message names them.

@@ -26,7 +26,7 @@ def _float(value: Any) -> Any:
 
 
 @frozen(kw_only=True)
-class Rules:
+class AutopilotConfig:
     """The autopilot's configuration."""
 
     interval: float = field(default=2.0, converter=_float, validator=SECONDS)
@@ -41,14 +41,14 @@ class Rules:
     """True if the leader may remove lost servers."""
     voters_min: int = field(default=0, validator=check_count)
     """The number of voters that must remain when lost servers are removed. At least as many as
-    founded the cluster remain in any case."""
+    bootstrapped the cluster remain in any case."""
 
 
 @frozen
-class RulesInForce:
+class AutopilotConfigInForce:
     """The configuration in use, with its indexes."""
 
-    rules: Rules = field(validator=instance_of(Rules))
+    rules: AutopilotConfig = field(validator=instance_of(AutopilotConfig))
     create_index: int = 0
     modify_index: int = 0
     """0 if the configuration is that of the leader's settings."""
