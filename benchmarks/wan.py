@@ -23,12 +23,12 @@ import catalog
 from benchmarks.registry import COLUMNS, Rows, row
 from benchmarks.show import Progress, finish, parser_for
 from catalog.config.agent import parse_address
+from catalog.features.queries.requests import ExecuteQuery
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
-from catalog.requests.reads import ExecuteQuery
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 60.0

@@ -13,10 +13,10 @@ from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, TtlCheck
 from catalog.cluster.requests import Info
+from catalog.features.services.values import CheckState, Instance, View
 from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
 from catalog.values.commands import Command, Operation, RegisterNode, RegisterService, batches
-from catalog.values.model import CheckState, Instance, View
 from catalog.values.results import Applied
 from catalog.watch.cache import Cache
 

@@ -18,7 +18,9 @@ import catalog
 from benchmarks.registry.cluster import Agent, Registry
 from benchmarks.registry.http import Browser, Request
 from catalog import Client, Service
-from catalog.requests.reads import Get, Lookup, Read
+from catalog.features.kv.queries import Get
+from catalog.features.services.queries import Lookup
+from catalog.store.query import Read
 
 PAUSE_SECONDS = 0.02
 """The pause between two changes, in which the blocking queries are sent again."""

@@ -51,7 +51,8 @@ from catalog.features.acl.dns_token import ForDns
 from catalog.features.history.problems import ProblemReports
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.queries.failover import execute
-from catalog.requests.reads import ExecuteQuery, GetNode
+from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.services.queries import GetNode
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Route, ServerRoute

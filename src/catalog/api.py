@@ -23,6 +23,8 @@ from catalog.contexts import ContextManagers
 from catalog.errors import Refused
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.gossip_services.mixed import MixedTransport
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.values import FencingToken, KeyValue
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -32,23 +34,16 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
+from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.queries.values import QueryResult
-from catalog.features.services.checks import GOSSIP_CHECK
-from catalog.requests.reads import (
-    WAIT_SECONDS_MAX,
-    Answer,
-    Consistency,
-    ExecuteQuery,
-    Get,
-    Items,
-    Keys,
-    Lookup,
-    Nodes,
-    Services,
-    Sessions,
-)
-from catalog.requests.writes import RenewSession, Write
+from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
+from catalog.features.services.queries import Lookup, Nodes, Services
+from catalog.features.services.values import Answer, NodeView, Service
+from catalog.features.sessions.requests import RenewSession, Sessions
+from catalog.features.sessions.values import Behaviour, Session
+from catalog.requests.writes import Write
 from catalog.rpc.request import Request
+from catalog.store.query import WAIT_SECONDS_MAX, Consistency
 from catalog.unchecked import replaced
 from catalog.values.commands import (
     Acquire,
@@ -60,16 +55,6 @@ from catalog.values.commands import (
     Release,
     Step,
     Transaction,
-)
-from catalog.values.model import (
-    Behaviour,
-    Check,
-    FencingToken,
-    KeyValue,
-    NodeView,
-    Service,
-    Session,
-    Status,
 )
 from catalog.values.results import Applied
 from catalog.watch.multiplexer import Direct, Transport

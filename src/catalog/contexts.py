@@ -25,12 +25,13 @@ import trio
 
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
 from catalog.features.gossip_services.mixed import MixedTransport
+from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Deregister, Register
+from catalog.features.services.values import Service
 from catalog.features.sessions.locks import ClientContext, Held, LiveSession, open_session
-from catalog.requests.reads import Consistency, Get
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc.request import Request
-from catalog.values.keys import Behaviour, Session
-from catalog.values.model import Service
+from catalog.store.query import Consistency
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Multiplexer, Transport
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription

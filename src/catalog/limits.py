@@ -23,7 +23,7 @@ TAGS_CHARS_MAX = 64 * 1024
 """Length of all tags of one service together: a single tag may be a long routing rule."""
 EXTENSIONS_MAX = 16
 EXTENSIONS_CHARS_MAX = 64 * 1024
-"""Length of all extensions of one value together, see `catalog.values.model.Service`."""
+"""Length of all extensions of one value together, see `catalog.Service`."""
 META_PAIRS_MAX = 64
 META_KEY_CHARS_MAX = 128
 META_VALUE_CHARS_MAX = 512

@@ -18,8 +18,8 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 import quorum
+from catalog.features.services.checks import Status
 from catalog.statistics import AgentStatistics
-from catalog.values.model import Status
 from quorum.metrics import ServerCollector
 from quorumkit.metrics import collected
 from rumor.metrics import families

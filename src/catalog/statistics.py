@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 
 import rumor
-from catalog.values.model import Status
+from catalog.features.services.checks import Status
 
 
 @frozen

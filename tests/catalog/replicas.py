@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import trio
 
-from catalog.requests.reads import GossipServices, Reply
+from catalog.features.gossip_services.requests import GossipServices
 from catalog.rpc.request import handlers_of
 from catalog.state.watch import WatchedRegistry
+from catalog.store.query import Reply
 from catalog.store.replica import Replica
 from catalog.values.commands import Command
 from catalog.watch.server import Subscriptions

@@ -19,7 +19,7 @@ from catalog import (
     View,
     connect,
 )
-from catalog.requests.reads import Lookup
+from catalog.features.services.queries import Lookup
 
 PATIENCE = 40.0
 

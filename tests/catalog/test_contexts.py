@@ -11,7 +11,7 @@ from attrs import evolve
 from catalog.contexts import DEREGISTER_SECONDS, ContextManagers
 from catalog.errors import Indeterminate, NoLeader
 from catalog.features.local.requests import Deregister, Register
-from catalog.values.model import Service
+from catalog.features.services.values import Service
 
 
 class Agent(ContextManagers):

@@ -20,8 +20,13 @@ from catalog import (
     connect,
     open_catalog,
 )
+from catalog.features.kv.queries import Get, Items
+from catalog.features.kv.values import KeyChange
 from catalog.features.local.requests import LocalChecks, Maintain, RegisterLocalCheck, Report
-from catalog.requests.reads import Checks, Get, GetNode, Items, Lookup, Sessions
+from catalog.features.services.checks import AliasCheck
+from catalog.features.services.queries import Checks, GetNode, Lookup
+from catalog.features.services.values import CheckState
+from catalog.features.sessions.requests import Sessions
 from catalog.requests.writes import Write
 from catalog.values.commands import (
     Batch,
@@ -35,8 +40,6 @@ from catalog.values.commands import (
     RegisterService,
     SetCheck,
 )
-from catalog.values.keys import KeyChange
-from catalog.values.model import AliasCheck, CheckState
 from catalog.values.results import Refusal
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")

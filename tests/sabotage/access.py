@@ -5,8 +5,8 @@ from __future__ import annotations
 from catalog.features.acl import visible
 from catalog.features.acl.authorizer import Authorizer
 from catalog.features.acl.permissions import Permissions
+from catalog.features.kv.values import KeyValue
 from catalog.rpc import serving
-from catalog.values.model import KeyValue
 from tests.sabotage.rows import Named, broken
 
 MODEL = Named(

@@ -12,13 +12,14 @@ from catalog import agent
 from catalog.api import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
+from catalog.features.kv.queries import Get
 from catalog.features.queries import failover
-from catalog.requests.reads import Follow, FollowKeys, Get
 from catalog.requests.writes import Write
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.request import Answerer
 from catalog.wan.pool import Pool
+from catalog.watch.requests import Follow, FollowKeys
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
 

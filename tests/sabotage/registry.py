@@ -25,11 +25,11 @@ from catalog.features.services import reconcile
 from catalog.features.sessions import leases
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.locks import LiveSession
-from catalog.requests.reads import Consistency
 from catalog.rpc.codec import LogCommand, loads
 from catalog.state import registry as state_machine
 from catalog.state.registry import Registry
 from catalog.state.watch import WatchedRegistry
+from catalog.store.query import Consistency
 from catalog.store.replica import Replica
 from catalog.values.commands import DeregisterService
 from catalog.watch.history import History

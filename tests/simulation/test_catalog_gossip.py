@@ -10,8 +10,8 @@ import pytest
 import trio
 
 from catalog import Service, TtlCheck
-from catalog.requests.reads import Lookup
-from catalog.values.model import Status
+from catalog.features.services.checks import Status
+from catalog.features.services.queries import Lookup
 from tests.simulation.registry.chaos import config_of, quiet, report_of
 from tests.simulation.registry.invariants import Invariants
 from tests.simulation.registry.loops import deterministic

@@ -18,8 +18,8 @@ from benchmarks.cluster import free_ports
 from catalog import connect
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.features.kv.values import KeyValue
 from catalog.interfaces.demo.processes import Child, Supervisor
-from catalog.values.model import KeyValue
 from quorum.testing.simulation.linearizability import Operation, unexplained
 
 NAMES = ("s1", "s2", "s3")

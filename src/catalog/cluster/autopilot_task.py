@@ -45,8 +45,8 @@ from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import format_address
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import CatalogError, Unavailable
-from catalog.requests.reads import Consistency
 from catalog.rpc.request import answers
+from catalog.store.query import Consistency
 from catalog.store.replica import Replica
 from quorum import Members
 

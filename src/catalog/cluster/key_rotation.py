@@ -7,8 +7,9 @@ from typing import Final
 import rumor
 from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import Unavailable
-from catalog.requests.reads import Consistency, Nodes
+from catalog.features.services.queries import Nodes
 from catalog.rpc.request import Ask
+from catalog.store.query import Consistency
 
 CHANGES: Final = {
     KeyAction.INSTALL: rumor.ClusterKeys.install,

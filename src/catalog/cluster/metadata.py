@@ -18,7 +18,7 @@ from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
 from catalog.errors import ProtocolError
 from catalog.features.services.reconcile import MemberView
-from catalog.values.model import Node
+from catalog.features.services.values import Node
 
 USER_PREFIX = "+"
 """The prefix of the keys of the user's metadata, which distinguishes them from the others."""

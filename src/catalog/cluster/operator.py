@@ -7,11 +7,11 @@ from typing import Final
 from attrs import field, frozen
 
 from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.features.coordinates.values import Coordinate
 from catalog.limits import check_name
-from catalog.requests.reads import Consistency
 from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.values.model import Coordinate
+from catalog.store.query import Consistency
 from catalog.values.results import Applied
 
 

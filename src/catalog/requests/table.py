@@ -3,10 +3,15 @@
 import catalog.cluster.operator
 import catalog.cluster.requests
 import catalog.features.acl.requests
+import catalog.features.coordinates.requests
 import catalog.features.events.requests
+import catalog.features.gossip_services.requests
 import catalog.features.history.requests
+import catalog.features.kv.queries
 import catalog.features.local.requests
-import catalog.requests.reads
+import catalog.features.queries.requests
+import catalog.features.services.queries
+import catalog.features.sessions.requests
 import catalog.requests.writes
 import catalog.rpc.request
 import catalog.wan.requests  # noqa: F401

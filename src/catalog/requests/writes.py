@@ -7,12 +7,10 @@ from collections.abc import Iterator
 from attrs import field, frozen
 
 from catalog.features.acl.commands import needs_of_command
-from catalog.limits import check_name
 from catalog.rpc.codec import EncodedCommand, encode
-from catalog.rpc.needs import WRITE, Facts, Need, Needs
+from catalog.rpc.needs import Facts, Need, Needs
 from catalog.rpc.request import Answerer, Request, request
 from catalog.values.commands import Command
-from catalog.values.model import Session
 from catalog.values.results import Applied
 
 
@@ -24,11 +22,6 @@ def _encoded(command: Command | EncodedCommand) -> EncodedCommand:
 
 def _needs_to_write(request: Write, facts: Facts) -> Iterator[Need]:
     return needs_of_command(request.command, facts)
-
-
-def _needs_to_renew(request: RenewSession, facts: Facts) -> tuple[Need, ...]:
-    node = facts.session(request.session)
-    return () if node is None else (Need("session", WRITE, node),)
 
 
 @request(Answerer.LEADER, repeatable=False, needs=Needs(_needs_to_write))
@@ -49,14 +42,3 @@ class Write(Request[Applied]):
     def command(self) -> Command:
         """The command itself."""
         return self.entry.command
-
-
-@request(Answerer.LEADER, needs=Needs(_needs_to_renew))
-@frozen
-class RenewSession(Request[Session | None]):
-    """Keep a session alive for another TTL; `None`: the session has ended.
-
-    Only the leader can answer, because it counts the time.
-    """
-
-    session: str = field(validator=check_name)

@@ -33,11 +33,12 @@ from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import AccessCommand
 from catalog.features.history.values import HistoryCommand
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.checks import Check
+from catalog.features.services.values import Instance, NodeCheck, NodeView, Update, View
 from catalog.limits import EMPTY
 from catalog.unchecked import structure_hook
-from catalog.values import model
 from catalog.values.commands import BATCH_COMMANDS_MAX, Command, Operation, Step
-from catalog.values.model import Check, Instance, Update, View
 from catalog.values.results import Value
 from quorumkit.strict_cbor import STRICT
 
@@ -58,7 +59,7 @@ CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 LogCommand: TypeAlias = Command | AccessCommand | HistoryCommand
 """Everything that a log entry can contain."""
 UNIONS: Final = (Check, Operation, Step, Command, AccessCommand, LogCommand, Update, Value)
-SHORT_TAGS: Final = {model.KeyValue: "key", model.NodeView: "node", model.NodeCheck: "check"}
+SHORT_TAGS: Final = {KeyValue: "key", NodeView: "node", NodeCheck: "check"}
 
 
 def _tag(kind: Any) -> str:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol, TypeVar
 
-from catalog.requests.reads import Lookup, Reply
+from catalog.features.services.queries import Lookup
+from catalog.features.services.values import View
 from catalog.rpc.codec import unpacked
 from catalog.rpc.forward import Route
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request
+from catalog.store.query import Reply
 from catalog.unchecked import replaced
-from catalog.values.model import View
 
 T = TypeVar("T")
 

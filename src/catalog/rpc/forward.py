@@ -29,10 +29,10 @@ from catalog.errors import (
     ProtocolError,
     ServersNeeded,
 )
-from catalog.requests.reads import Consistency
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.request import Answerer, Handler, Request
+from catalog.store.query import Consistency
 from catalog.wan.requests import Datacenter, Datacenters
 from quorumkit.addresses import Address, parse_address
 from quorumkit.backoff import pauses

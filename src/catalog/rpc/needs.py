@@ -20,7 +20,7 @@ from catalog.features.acl.rules import Access
 
 if TYPE_CHECKING:
     from catalog.features.queries.values import PreparedQuery
-    from catalog.values.model import Node
+    from catalog.features.services.values import Node
 
 READ: Final = Access.READ
 WRITE: Final = Access.WRITE

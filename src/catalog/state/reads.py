@@ -12,31 +12,25 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 from catalog.features.acl.requests import Policies, Roles, Tokens
+from catalog.features.coordinates.requests import Coordinates
 from catalog.features.history.requests import History, InstancesAt
-from catalog.features.queries.table import chosen
-from catalog.features.queries.values import QueryResult, QueryService
-from catalog.features.services.table import has_meta
-from catalog.requests.reads import (
-    AskedQuery,
-    AskedSession,
-    Checks,
-    Coordinates,
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.values import KeyValue
+from catalog.features.queries.requests import (
     ExecuteQuery,
     ExplainQuery,
-    Get,
-    GetNode,
-    Items,
-    Keys,
-    Lookup,
-    Nodes,
+    GetQuery,
     Queries,
-    Read,
     RunQuery,
-    Services,
-    Sessions,
 )
+from catalog.features.queries.table import chosen
+from catalog.features.queries.values import QueryResult, QueryService
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.table import has_meta
+from catalog.features.services.values import Instance, NodeCheck, NodeView
+from catalog.features.sessions.requests import GetSession, Sessions
+from catalog.store.query import Read
 from catalog.unchecked import replaced
-from catalog.values.model import Instance, KeyValue, NodeCheck, NodeView
 
 if TYPE_CHECKING:
     from catalog.state.tables import Tables
@@ -139,7 +133,7 @@ def _sessions(tables: Tables, read: Sessions) -> Found:
     return sessions.sessions(read.node), index, (("sessions", read.node),)
 
 
-def _session(tables: Tables, read: AskedSession) -> Found:
+def _session(tables: Tables, read: GetSession) -> Found:
     session = tables.sessions.get(read.session)
     return session, tables.sessions.session_index(read.session), (("session", read.session),)
 
@@ -148,7 +142,7 @@ def _queries(tables: Tables, _read: Queries) -> Found:
     return tables.queries.queries(), tables.queries.index, (("queries", ""),)
 
 
-def _query(tables: Tables, read: AskedQuery) -> Found:
+def _query(tables: Tables, read: GetQuery) -> Found:
     return tables.queries.get(read.query), tables.queries.index, (("queries", ""),)
 
 
@@ -217,9 +211,9 @@ FINDERS: Final[Mapping[type[Read[Any]], Callable[[Tables, Any], Found]]] = {
     Keys: _keys,
     Items: _items,
     Sessions: _sessions,
-    AskedSession: _session,
+    GetSession: _session,
     Queries: _queries,
-    AskedQuery: _query,
+    GetQuery: _query,
     ExecuteQuery: _execute,
     ExplainQuery: _explain,
     RunQuery: _run,

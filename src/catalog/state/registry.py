@@ -13,16 +13,18 @@ from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import AccessCommand
 from catalog.features.history.values import HistoryCommand
-from catalog.requests.reads import Read
+from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.features.services.values import Change, Delta, NodeView, Update, View
+from catalog.features.sessions.values import Session
 from catalog.rpc.codec import LogCommand, decode
 from catalog.state.reads import Found, Topic, find
 from catalog.state.tables import Tables
+from catalog.store.query import Read
 from catalog.store.sharing import Sharing
 from catalog.store.snapshot import Image
 from catalog.store.transactions import outcome, transact
 from catalog.unchecked import replaced
 from catalog.values.commands import Acquire, Batch, Operation, Release, Transaction
-from catalog.values.model import Change, Delta, KeyDelta, KeyValue, NodeView, Session, Update, View
 from catalog.values.results import Applied, Reason, Refusal
 from catalog.watch.history import CHANGES_MAX, History
 

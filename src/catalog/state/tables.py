@@ -18,9 +18,12 @@ from catalog.features.coordinates.table import CoordinateTable
 from catalog.features.history.timeline import Timeline
 from catalog.features.kv.locks import Locks
 from catalog.features.kv.table import KeyTable
+from catalog.features.kv.values import KeyValue
 from catalog.features.queries.table import QueryTable
+from catalog.features.services.checks import Status
 from catalog.features.services.table import ServiceTable
 from catalog.features.sessions.table import SessionTable
+from catalog.features.sessions.values import Session
 from catalog.state.refusals import (
     conflict,
     critical_check,
@@ -50,7 +53,6 @@ from catalog.values.commands import (
     SetNodeHealth,
     SetQuery,
 )
-from catalog.values.model import KeyValue, Session, Status
 from catalog.values.results import Reason
 
 

@@ -16,14 +16,15 @@ from typing import Any, Final
 
 import trio
 
-from catalog.requests.reads import Consistency, Follow, FollowKeys, KeyNews, News, Read, Reply
 from catalog.requests.writes import Write
 from catalog.rpc.request import answers
 from catalog.state.reads import FINDERS, Found, Topic
 from catalog.state.watch import WatchedRegistry
+from catalog.store.query import Consistency, Read, Reply
 from catalog.unchecked import replaced
 from catalog.values.commands import Transaction
 from catalog.values.results import Applied
+from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
 from quorum import ProposalError, QuorumError, Server
 
 CONFIRM_SECONDS: Final = 1.0

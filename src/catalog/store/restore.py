@@ -25,6 +25,8 @@ import cbor2
 
 from catalog.cluster.operator import SNAPSHOT_CHUNK_BYTES, RestoreChunk
 from catalog.errors import ProtocolError
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.checks import Status
 from catalog.rpc.codec import dumps, loads
 from catalog.state.tables import Tables
 from catalog.state.watch import WatchedRegistry
@@ -38,7 +40,6 @@ from catalog.store.snapshot import (
     ServicesImage,
 )
 from catalog.unchecked import replaced
-from catalog.values.model import KeyValue, Status
 from catalog.values.results import Applied, Refusal
 from quorum.core.messages import Entries
 

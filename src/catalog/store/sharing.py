@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
+from catalog.features.services.values import CheckState, Instance, Service
 from catalog.unchecked import replaced
-from catalog.values.model import CheckState, Instance, Service
 
 SHARED_MAX: Final = 65_536
 """The number of different values that are remembered."""

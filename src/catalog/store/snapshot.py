@@ -15,20 +15,15 @@ from attrs import frozen
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.values import Policy, Role, Token
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.history.values import HistoryEvent, RecordAgent, RecordLeader
+from catalog.features.kv.values import KeyValue
 from catalog.features.queries.values import PreparedQuery
+from catalog.features.services.values import CheckState, Instance, Node, Service
+from catalog.features.sessions.values import Session
 from catalog.rpc.codec import dumps, loads
 from catalog.store.sharing import Sharing
 from catalog.unchecked import replaced
-from catalog.values.model import (
-    CheckState,
-    Coordinate,
-    Instance,
-    KeyValue,
-    Node,
-    Service,
-    Session,
-)
 
 HEADER: Final = b"catalog/2\n"
 """The beginning of a snapshot, with the version of its format."""

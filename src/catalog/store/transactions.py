@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final, assert_never
 
+from catalog.features.kv.values import KeyValue
 from catalog.state.refusals import conflict, unknown_check, unknown_node, unknown_service
 from catalog.state.tables import Tables
 from catalog.unchecked import replaced
@@ -31,7 +32,6 @@ from catalog.values.commands import (
     Release,
     Transaction,
 )
-from catalog.values.model import KeyValue
 from catalog.values.results import Applied, Reason, Refusal, Value
 
 READ_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change

@@ -16,7 +16,11 @@ from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.queries.values import PreparedQuery
+from catalog.features.services.checks import Status
+from catalog.features.services.values import RAFT, CheckState, Node, Service
+from catalog.features.sessions.values import Session
 from catalog.limits import (
     Validator,
     check_extensions,
@@ -30,7 +34,6 @@ from catalog.limits import (
     clip,
 )
 from catalog.unchecked import replaced
-from catalog.values.model import RAFT, CheckState, Coordinate, Node, Service, Session, Status
 
 BATCH_COMMANDS_MAX = 128
 """The number of commands in a batch, or steps in a transaction; as in Consul."""

@@ -7,7 +7,8 @@ from typing import TypeAlias
 
 from attrs import frozen
 
-from catalog.values.model import Instance, KeyValue, NodeCheck, NodeView
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.values import Instance, NodeCheck, NodeView
 
 
 class Refusal(enum.Enum):

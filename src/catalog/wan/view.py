@@ -14,7 +14,7 @@ from attrs import frozen
 import rumor.core.messages
 from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
-from catalog.values.model import Coordinate
+from catalog.features.coordinates.values import Coordinate
 from catalog.wan.requests import Datacenter, WanServer
 
 

@@ -11,8 +11,8 @@ from math import inf
 from typing import assert_never
 
 from catalog.errors import OutOfStep
-from catalog.values.keys import KeyChange, KeyDelta, KeyValue
-from catalog.values.model import RAFT, Change, ChangeKind, Delta, Instance, Update, View
+from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
+from catalog.features.services.values import RAFT, Change, ChangeKind, Delta, Instance, Update, View
 
 VIEWS_MAX = 64
 """Results of `lookup` that are kept until the next update."""

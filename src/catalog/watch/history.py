@@ -13,7 +13,7 @@ from collections import deque
 
 from attrs import Factory, define
 
-from catalog.values.model import Change
+from catalog.features.services.values import Change
 
 CHANGES_MAX = 8192
 """The number of changes; they take about 10 MB, and cover some minutes of a busy cluster."""

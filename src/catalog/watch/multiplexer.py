@@ -16,10 +16,10 @@ from attrs import define, field
 
 from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavailable
 from catalog.limits import DURATION_SECONDS_MAX
-from catalog.requests.reads import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Ask
 from catalog.unchecked import replaced
+from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 from quorumkit.errors import first_error
 
 SIGN_OF_LIFE_SECONDS: Final = 5.0

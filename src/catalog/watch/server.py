@@ -12,10 +12,10 @@ from attrs import define, field
 
 from catalog.errors import Busy
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.requests.reads import Follow, FollowedNews, FollowKeys, FollowMany, News
 from catalog.rpc.request import PUSHES_MAX, answers
 from catalog.store.replica import Replica, topic_of
 from catalog.unchecked import replaced
+from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, News
 from quorumkit.wakeup import Wakeup
 
 KEPT_SECONDS: Final = 60.0

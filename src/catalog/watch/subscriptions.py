@@ -24,13 +24,13 @@ import trio
 
 from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNeeded
 from catalog.features.gossip_services.mixed import GOSSIP_ONLY, MERGED
+from catalog.features.kv.values import KeyChange, KeyValue
+from catalog.features.services.values import Change, Delta, View
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.requests.reads import Follow, FollowKeys, KeyNews, News
-from catalog.values.keys import KeyChange, KeyValue
-from catalog.values.model import Change, Delta, View
 from catalog.watch.background import background_task
 from catalog.watch.cache import Cache, KeyCache
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Transport
+from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
 from quorumkit.backoff import pauses
 
 V = TypeVar("V")

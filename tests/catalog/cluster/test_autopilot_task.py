@@ -12,7 +12,8 @@ from catalog import Agent, NoLeader, Unavailable
 from catalog.cluster.operator import AddServer, Health, Peers, RemovePeer, TransferLeadership
 from catalog.cluster.requests import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
-from catalog.requests.reads import Consistency, Nodes
+from catalog.features.services.queries import Nodes
+from catalog.store.query import Consistency
 
 PATIENCE = 40.0
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)

@@ -7,7 +7,7 @@ import pytest
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
-from catalog.values.model import Node
+from catalog.features.services.values import Node
 
 
 @pytest.mark.parametrize(

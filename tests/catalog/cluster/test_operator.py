@@ -6,10 +6,11 @@ import trio
 
 from catalog import Service
 from catalog.cluster.operator import TransferLeadership
-from catalog.requests.writes import RenewSession, Write
+from catalog.features.sessions.requests import RenewSession
+from catalog.features.sessions.values import Session
+from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
 from catalog.values.commands import Acquire, CreateSession
-from catalog.values.keys import Session
 
 PATIENCE = 40.0
 

@@ -41,6 +41,7 @@ from catalog.cluster.requests import (
     Members,
     Metrics,
     Reload,
+    Role,
 )
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import ProtocolError
@@ -60,7 +61,10 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.values import Identity, Policy, ResolvedToken, SetToken, Token
 from catalog.features.acl.values import Role as AccessRole
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
+from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -71,6 +75,8 @@ from catalog.features.history.requests import (
     ReportAgent,
 )
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.values import KeyDelta, KeyValue
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -85,57 +91,36 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
-from catalog.requests.reads import (
-    AskedQuery,
-    AskedSession,
-    Checks,
-    Consistency,
-    Coordinates,
+from catalog.features.queries.requests import (
     ExecuteQuery,
     ExplainQuery,
-    Follow,
-    FollowedNews,
-    FollowKeys,
-    FollowMany,
-    Get,
-    GetNode,
-    GossipServices,
-    Items,
-    KeyNews,
-    Keys,
-    Lookup,
-    News,
-    Nodes,
+    GetQuery,
     Queries,
-    Reply,
     RunQuery,
-    Services,
-    Sessions,
 )
-from catalog.requests.table import REQUESTS
-from catalog.requests.writes import RenewSession, Write
-from catalog.rpc.codec import dumps, loads
-from catalog.rpc.request import request
-from catalog.values.commands import PutKey
-from catalog.values.model import (
+from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import (
     CheckState,
-    Coordinate,
     Delta,
-    KeyDelta,
-    KeyValue,
     Node,
     NodeCheck,
     NodeView,
-    Role,
     Service,
-    Session,
-    Status,
-    TtlCheck,
     View,
 )
+from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.values import Session
+from catalog.requests.table import REQUESTS
+from catalog.requests.writes import Write
+from catalog.rpc.codec import dumps, loads
+from catalog.rpc.request import request
+from catalog.store.query import Consistency, Reply
+from catalog.values.commands import PutKey
 from catalog.values.results import Applied, Refusal
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
+from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 
 UUID = "11111111-2222-3333-4444-555555555555"
 POLICY = Policy(UUID, "ops", '{"operator": "read"}')
@@ -183,9 +168,9 @@ EXAMPLES = [
     (Keys("k", separator="/"), Reply(("k1", "k2"), 3)),
     (Items("k"), Reply((KEY,), 3)),
     (Sessions("n"), Reply((SESSION,), 3)),
-    (AskedSession("s"), Reply(SESSION, 3)),
+    (GetSession("s"), Reply(SESSION, 3)),
     (Queries(), Reply((QUERY,), 3)),
-    (AskedQuery("q"), Reply(QUERY, 3)),
+    (GetQuery("q"), Reply(QUERY, 3)),
     (ExecuteQuery("w", near="n"), Reply(QueryResult(QUERY, (), "n", "dc2", 1), 3)),
     (ExplainQuery("w"), Reply(QUERY, 3)),
     (RunQuery(QueryService("w"), datacenter="dc2"), Reply((), 3)),

@@ -10,28 +10,30 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog.cluster.requests import Role
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ProtocolError
-from catalog.rpc import codec as wire
-from catalog.values import commands, model, results
-from catalog.values.commands import Batch, DeleteKey, PutKey, RegisterService, SetNodeHealth
-from catalog.values.model import (
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.values import (
     Change,
     ChangeKind,
     CheckState,
     Delta,
-    HttpCheck,
     Instance,
     Node,
     NodeView,
-    Role,
     Service,
-    Status,
-    TcpCheck,
-    TtlCheck,
+    ServiceAddress,
     Update,
     View,
+    Weights,
 )
+from catalog.features.sessions.values import Behaviour, Session
+from catalog.rpc import codec as wire
+from catalog.values import commands, results
+from catalog.values.commands import Batch, DeleteKey, PutKey, RegisterService, SetNodeHealth
 
 NODE = Node("n1", "10.0.0.1", {"zone": "a"}, Role.SERVER, "dc2")
 HEALTH = CheckState("serfHealth", Status.PASSING, "fine")
@@ -66,9 +68,9 @@ services = st.builds(
     checks=st.lists(
         st.builds(TtlCheck, st.floats(0.01, 1e6)) | st.builds(HttpCheck, texts), max_size=3
     ),
-    weights=st.builds(model.Weights, st.integers(0, 9), st.integers(0, 9)),
+    weights=st.builds(Weights, st.integers(0, 9), st.integers(0, 9)),
     tagged_addresses=st.dictionaries(
-        texts, st.builds(model.ServiceAddress, texts, st.integers(0, 9)), max_size=2
+        texts, st.builds(ServiceAddress, texts, st.integers(0, 9)), max_size=2
     ),
     terminating=st.booleans(),
 )
@@ -91,10 +93,10 @@ operations = st.one_of(
     st.builds(
         commands.CreateSession,
         st.builds(
-            model.Session,
+            Session,
             texts,
             texts,
-            behaviour=st.sampled_from(model.Behaviour),
+            behaviour=st.sampled_from(Behaviour),
             ttl=st.none() | st.floats(1, 86400),
             lock_delay=st.floats(0, 60),
             service_checks=st.lists(texts, max_size=2),
@@ -109,7 +111,7 @@ operations = st.one_of(
         commands.SetCoordinates,
         st.lists(
             st.builds(
-                model.Coordinate,
+                Coordinate,
                 texts,
                 st.lists(st.floats(allow_nan=False, allow_infinity=False), max_size=3),
             ),
@@ -157,9 +159,9 @@ def test_views_round_trip(view: View) -> None:
         INSTANCE,
         NodeView(NODE, None, 1, 2, (INSTANCE,)),
         Delta(1, 9, "web", (Change(9, ChangeKind.REMOVED, INSTANCE),)),
-        model.KeyValue("k", b"v", 1, 2, 3),
+        KeyValue("k", b"v", 1, 2, 3),
         results.Applied(3, results.Refusal.CONFLICT, "no", (results.Applied(3),)),
-        results.Applied(3, values=(model.KeyValue("k", b""), INSTANCE)),
+        results.Applied(3, values=(KeyValue("k", b""), INSTANCE)),
     ],
 )
 def test_model_values_round_trip(value: object) -> None:
@@ -363,9 +365,9 @@ def test_text_that_is_not_unicode_is_refused() -> None:
 
 def test_equal_views_are_decoded_once():
     """Readers of an unchanged service share one object."""
-    data = wire.dumps(model.View(9, "web", (INSTANCE,)))
+    data = wire.dumps(View(9, "web", (INSTANCE,)))
 
-    assert wire.loads(data, model.View) is wire.loads(data, model.View)
+    assert wire.loads(data, View) is wire.loads(data, View)
 
 
 def test_the_caches_of_encodings_are_limited_in_bytes():

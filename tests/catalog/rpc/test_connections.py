@@ -11,7 +11,9 @@ import trio.testing
 
 from catalog.cluster.requests import Members
 from catalog.errors import Busy, CatalogError, NoLeader, NoServers, ProtocolError
-from catalog.requests.reads import FollowedNews, FollowMany, Get, GetNode, Keys, Lookup, Reply
+from catalog.features.kv.queries import Get, Keys
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.queries import GetNode, Lookup
 from catalog.rpc import serving
 from catalog.rpc.codec import Packed, dumps, unpacked
 from catalog.rpc.connections import open_connections
@@ -19,8 +21,9 @@ from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.frames import MAGIC, Call, Cancel, Failure, FrameReader, Hello, Result, encode
 from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
+from catalog.store.query import Reply
 from catalog.unchecked import replaced
-from catalog.values.model import KeyValue
+from catalog.watch.requests import FollowedNews, FollowMany
 
 HELLO = encode(Hello(1, "", ""))
 

@@ -11,7 +11,7 @@ import trio
 import quorum
 from catalog.cluster.operator import Peer, PeersReport, ReadSnapshot
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
-from catalog.requests.reads import Consistency, Get
+from catalog.features.kv.queries import Get
 from catalog.requests.writes import Write
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.forward import (
@@ -22,6 +22,7 @@ from catalog.rpc.forward import (
     ServerRoute,
     shuffled,
 )
+from catalog.store.query import Consistency
 from catalog.values.commands import PutKey
 from catalog.values.results import Applied
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
-from catalog.requests.reads import Get
+from catalog.features.kv.queries import Get
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.frames import (
     CALL,

@@ -9,13 +9,14 @@ import trio
 import trio.testing
 
 from catalog.errors import CatalogError
-from catalog.requests.reads import Get, Reply
+from catalog.features.kv.queries import Get
 from catalog.rpc.channel import Channel
 from catalog.rpc.codec import dumps, unpacked
 from catalog.rpc.connections import Connection, open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.frames import MAGIC, Call, FrameReader, Hello, Ping, Result, encode
+from catalog.store.query import Reply
 
 LARGE = bytes(600_000)
 

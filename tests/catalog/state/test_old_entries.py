@@ -10,14 +10,19 @@ import attrs
 import pytest
 
 from catalog.errors import ProtocolError
+from catalog.features.coordinates import values as coordinates
+from catalog.features.kv import values as keys
 from catalog.features.queries import values as prepared_queries
 from catalog.features.services import checks
+from catalog.features.services import values as services
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.values import Node, Service
+from catalog.features.sessions import values as sessions
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.state.tables import Tables
-from catalog.values import commands, keys, model
+from catalog.values import commands
 from catalog.values.commands import Batch, Command, Operation, PutKey, SetCheck, Transaction
-from catalog.values.model import Node, Service, Status, TtlCheck
 from catalog.values.results import Refusal
 from tests.simulation.registry.extremes import Extremes
 
@@ -33,7 +38,7 @@ def refuse_everything(monkeypatch):
     """Make all validators of all values refuse everything."""
 
     def refuse_everything() -> None:
-        for module in (checks, commands, keys, model, prepared_queries):
+        for module in (checks, commands, coordinates, keys, services, sessions, prepared_queries):
             for kind in vars(module).values():
                 if isinstance(kind, type) and attrs.has(kind):
                     names = kind.__init__.__globals__

@@ -6,19 +6,14 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.requests.reads import (
-    AskedSession,
-    Checks,
-    Coordinates,
-    Get,
-    GetNode,
-    Items,
-    Keys,
-    Lookup,
-    Nodes,
-    Services,
-    Sessions,
-)
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import Node, Service
+from catalog.features.sessions.requests import GetSession, Sessions
+from catalog.features.sessions.values import Session
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     CreateSession,
@@ -28,7 +23,6 @@ from catalog.values.commands import (
     SetCoordinates,
     SetNodeHealth,
 )
-from catalog.values.model import Coordinate, Node, Service, Session, Status, TtlCheck
 from catalog.values.results import Applied
 
 Write = Callable[..., list[Applied]]
@@ -67,7 +61,7 @@ def full(registry: Registry, write: Write) -> Registry:
         (Get("zz"), None, 0, [("key", "zz")]),
         (Items("zz"), (), 11, [("prefix", "")]),
         (GetNode("zz"), None, 0, [("node", "zz")]),
-        (AskedSession("zz"), None, 0, [("session", "zz")]),
+        (GetSession("zz"), None, 0, [("session", "zz")]),
         (Sessions("n2"), (), 0, [("sessions", "n2")]),
         (Checks(Status.WARNING), (), 0, [("checks", "warning")]),
         (Coordinates("n2"), (Coordinate("n2", (1.0,)),), 7, [("coordinates", "")]),

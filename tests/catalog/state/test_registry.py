@@ -7,7 +7,9 @@ from collections.abc import Callable
 import pytest
 
 from catalog.errors import ProtocolError
-from catalog.requests.reads import Services
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.queries import Services
+from catalog.features.services.values import ChangeKind, Delta, Node, Service
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     Batch,
@@ -21,7 +23,6 @@ from catalog.values.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.values.model import ChangeKind, Delta, Node, Service, Status, TtlCheck
 from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]

@@ -9,23 +9,19 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from catalog.errors import ProtocolError
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.queries import Get, Items
+from catalog.features.queries.requests import GetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.reads import (
-    AskedQuery,
-    AskedSession,
-    Checks,
-    Coordinates,
-    Get,
-    GetNode,
-    Items,
-    Lookup,
-    Nodes,
-    Read,
-    Services,
-    Sessions,
-)
+from catalog.features.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import CheckState, Node, Service
+from catalog.features.sessions.requests import GetSession, Sessions
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc.codec import decode, encode
 from catalog.state.registry import Registry
+from catalog.store.query import Read
 from catalog.values.commands import (
     Acquire,
     Batch,
@@ -53,18 +49,6 @@ from catalog.values.commands import (
     SetQuery,
     Transaction,
 )
-from catalog.values.model import (
-    GOSSIP_CHECK,
-    Behaviour,
-    CheckState,
-    Coordinate,
-    Node,
-    Service,
-    Session,
-    Status,
-    TtlCheck,
-    worst,
-)
 from catalog.values.results import Applied
 from catalog.watch.cache import Cache
 from quorum.core.messages import Entries
@@ -82,15 +66,15 @@ READS: tuple[Read[Any], ...] = (
     *(Get(key) for key in KEYS),
     *(Items(prefix) for prefix in PREFIXES),
     *(Checks(status) for status in (None, *Status)),
-    *(AskedSession(name) for name in SESSIONS),
+    *(GetSession(name) for name in SESSIONS),
     *(Sessions(name) for name in ("", *NODES)),
     Nodes(),
     Nodes(instances=False),
     Coordinates(),
     Services(),
-    AskedQuery("q"),
+    GetQuery("q"),
 )
-COARSE = (Services, AskedQuery)
+COARSE = (Services, GetQuery)
 """Reads that wake a little more often than their answer changes."""
 
 nodes = st.sampled_from(NODES)
@@ -574,7 +558,7 @@ class RegistryMachine(RuleBasedStateMachine):
             assert list(replica.find(Coordinates())[0]) == [
                 model.coordinates[name] for name in sorted(model.coordinates)
             ]
-            query = replica.find(AskedQuery("q"))[0]
+            query = replica.find(GetQuery("q"))[0]
             assert (model.query and model.query.service) == (query and query.service)
 
     @invariant()

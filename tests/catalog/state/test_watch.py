@@ -8,10 +8,11 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from catalog.features.services.checks import Status
+from catalog.features.services.values import Node, Service
 from catalog.state.reads import Topic
 from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import DeleteKey, PutKey, RegisterNode, RegisterService, SetNodeHealth
-from catalog.values.model import Node, Service, Status
 from catalog.values.results import Applied
 
 Write = Callable[..., list[Applied]]

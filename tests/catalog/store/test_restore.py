@@ -12,7 +12,11 @@ from hypothesis import strategies as st
 
 from catalog.cluster.operator import SNAPSHOT_CHUNK_BYTES, RestoreChunk
 from catalog.errors import ProtocolError
-from catalog.requests.reads import Checks, Get, Keys, Lookup, Nodes, Services
+from catalog.features.kv.queries import Get, Keys
+from catalog.features.services.checks import TtlCheck
+from catalog.features.services.queries import Checks, Lookup, Nodes, Services
+from catalog.features.services.values import Node, Service
+from catalog.features.sessions.values import Session
 from catalog.rpc.codec import dumps, encode
 from catalog.store import restore as restoring
 from catalog.store.restore import CHUNK_MARK, RestorableRegistry, encode_chunk
@@ -27,7 +31,6 @@ from catalog.values.commands import (
     RegisterService,
     Release,
 )
-from catalog.values.model import Node, Service, Session, TtlCheck
 from catalog.values.results import Refusal
 from quorum.core.messages import Entries
 

@@ -5,7 +5,12 @@ from __future__ import annotations
 import pytest
 
 from catalog.errors import ProtocolError
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.values import KeyValue
 from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Instance, Node, Service
+from catalog.features.sessions.values import Session
 from catalog.store.snapshot import (
     CoordinatesImage,
     Image,
@@ -16,16 +21,6 @@ from catalog.store.snapshot import (
     ServicesImage,
     SessionsImage,
     Tombstone,
-)
-from catalog.values.model import (
-    CheckState,
-    Coordinate,
-    Instance,
-    KeyValue,
-    Node,
-    Service,
-    Session,
-    Status,
 )
 
 NODE = Node("n1", "10.0.0.1")

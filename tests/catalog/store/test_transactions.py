@@ -7,7 +7,11 @@ from collections.abc import Callable
 import pytest
 
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Node, Service
+from catalog.features.sessions.values import Session
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     Acquire,
@@ -33,7 +37,6 @@ from catalog.values.commands import (
     SetQuery,
     Transaction,
 )
-from catalog.values.model import CheckState, Coordinate, Node, Service, Session, Status
 from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]

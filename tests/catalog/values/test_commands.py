@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from catalog.features.services.checks import Status
 from catalog.values.commands import (
     BATCH_COMMANDS_MAX,
     Batch,
@@ -18,7 +19,6 @@ from catalog.values.commands import (
     SetCheck,
     batches,
 )
-from catalog.values.model import Status
 from catalog.values.results import Applied, Refusal
 
 

@@ -8,10 +8,14 @@ import attrs
 
 from catalog.config import autopilot
 from catalog.features.acl import values as access
+from catalog.features.coordinates import values as coordinates
+from catalog.features.kv import values as keys
 from catalog.features.queries import values as prepared_queries
 from catalog.features.services import checks
+from catalog.features.services import values as services
+from catalog.features.sessions import values as sessions
 from catalog.store import snapshot
-from catalog.values import commands, keys, model, results
+from catalog.values import commands, results
 
 STORED = (
     access,
@@ -19,7 +23,9 @@ STORED = (
     checks,
     commands,
     keys,
-    model,
+    coordinates,
+    services,
+    sessions,
     prepared_queries,
     results,
     snapshot,

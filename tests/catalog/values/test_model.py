@@ -4,17 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.values.model import (
-    CheckState,
-    HttpCheck,
-    Instance,
-    Node,
-    Service,
-    Status,
-    TtlCheck,
-    View,
-    worst,
-)
+from catalog.features.services.checks import HttpCheck, Status, TtlCheck, worst
+from catalog.features.services.values import CheckState, Instance, Node, Service, View
 
 NODE = Node("n1", "10.0.0.1")
 GOOD = CheckState("serfHealth", Status.PASSING)

@@ -7,8 +7,9 @@ from math import inf
 import pytest
 
 from catalog.errors import OutOfStep
-from catalog.values.keys import KeyChange, KeyDelta, KeyValue
-from catalog.values.model import (
+from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
+from catalog.features.services.checks import Status
+from catalog.features.services.values import (
     Change,
     ChangeKind,
     CheckState,
@@ -16,7 +17,6 @@ from catalog.values.model import (
     Instance,
     Node,
     Service,
-    Status,
     View,
 )
 from catalog.watch.cache import Cache, KeyCache

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.values.model import Change, ChangeKind, Instance, Node, Service
+from catalog.features.services.values import Change, ChangeKind, Instance, Node, Service
 from catalog.watch.history import History
 
 INSTANCE = Instance(Node("n1", "10.0.0.1"), Service("web"), None, (), 1, 1)

@@ -9,14 +9,14 @@ import pytest
 import trio
 
 from catalog.errors import NoServers
-from catalog.requests.reads import Follow, FollowMany
+from catalog.features.services.values import ChangeKind, Node, Service
 from catalog.state.watch import WatchedRegistry
 from catalog.unchecked import replaced
 from catalog.values.commands import PutKey, RegisterNode, RegisterService
-from catalog.values.model import ChangeKind, Node, Service
 from catalog.watch import server as subscriptions
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Multiplexer
+from catalog.watch.requests import Follow, FollowMany
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
 from tests.catalog.replicas import LocalReplica
 

@@ -10,9 +10,8 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from catalog.errors import NoServers
-from catalog.requests.reads import Follow, KeyNews, News
-from catalog.values.keys import KeyChange, KeyDelta, KeyValue
-from catalog.values.model import (
+from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
+from catalog.features.services.values import (
     Change,
     ChangeKind,
     Delta,
@@ -23,6 +22,7 @@ from catalog.values.model import (
 )
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Direct
+from catalog.watch.requests import Follow, KeyNews, News
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
 
 

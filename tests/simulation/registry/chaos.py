@@ -33,8 +33,8 @@ import quorum
 import rumor
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.services.checks import Status
 from catalog.values.commands import DeregisterCheck, DeregisterService
-from catalog.values.model import Status
 from catalog.watch.subscriptions import Subscription
 from quorum.testing.simulation.linearizability import unexplained
 from tests.catalog.features.local.comparison import difference

@@ -30,8 +30,10 @@ from math import inf
 
 from attrs import define, field, frozen
 
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.values import Instance, Service, View
+from catalog.features.sessions.values import Session
 from catalog.state.registry import Registry
-from catalog.values.model import Instance, KeyValue, Service, Session, View
 from catalog.values.results import Applied
 from quorum.core.messages import Entries
 

@@ -20,11 +20,14 @@ from attrs import define, field
 
 from catalog.api import Scoped
 from catalog.errors import CatalogError, Refused, Unavailable
+from catalog.features.kv.queries import Get
+from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import TtlCheck
-from catalog.requests.reads import Consistency, Get
+from catalog.features.services.values import Change, Service, View
+from catalog.features.sessions.values import Session
 from catalog.requests.writes import Write
+from catalog.store.query import Consistency
 from catalog.values.commands import CreateSession
-from catalog.values.model import Change, KeyValue, Service, Session, View
 from catalog.watch.subscriptions import KeySubscription, Subscription
 from quorum.testing.simulation.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation

@@ -31,21 +31,16 @@ from catalog.features.acl.resolver import NOT_FOUND, Caller, Resolver
 from catalog.features.acl.rules import Access, Rule
 from catalog.features.acl.values import ANONYMOUS
 from catalog.features.acl.visible import Filter
-from catalog.requests.reads import (
-    Consistency,
-    ExecuteQuery,
-    Follow,
-    FollowedNews,
-    FollowKeys,
-    FollowMany,
-    Keys,
-)
+from catalog.features.kv.queries import Keys
+from catalog.features.queries.requests import ExecuteQuery
 from catalog.requests.writes import Write
 from catalog.rpc.needs import OPEN, READ, WRITE, Facts, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request
+from catalog.store.query import Consistency
 from catalog.unchecked import replaced
 from catalog.values.commands import Batch, Transaction
 from catalog.values.results import Applied, Refusal
+from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany
 
 log = logging.getLogger("catalog")
 

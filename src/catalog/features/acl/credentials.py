@@ -11,8 +11,8 @@ from typing import Final
 from attrs import evolve
 
 from catalog.features.services.checks import Check, HttpCheck, ScriptCheck
+from catalog.features.services.values import Service
 from catalog.unchecked import replaced
-from catalog.values.model import Service
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
 

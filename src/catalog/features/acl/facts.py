@@ -6,8 +6,8 @@ from attrs import frozen
 
 from catalog.features.local.registrations import NODE, LocalState
 from catalog.features.queries.values import PreparedQuery
+from catalog.features.services.values import Node
 from catalog.state.registry import Registry
-from catalog.values.model import Node
 
 
 @frozen

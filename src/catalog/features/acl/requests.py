@@ -15,9 +15,9 @@ from attrs.validators import instance_of
 from catalog.features.acl.rules import Access
 from catalog.features.acl.values import AccessCommand, Policy, ResolvedToken, Role, Token
 from catalog.limits import check_name, check_optional_name, check_text
-from catalog.requests.reads import Read
 from catalog.rpc.needs import OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
 from catalog.rpc.request import Answerer, Request, request
+from catalog.store.query import Read
 from catalog.values.results import Applied
 
 QUESTIONS_MAX: Final = 64

@@ -15,23 +15,18 @@ from catalog.cluster.requests import Member
 from catalog.features.acl.credentials import public_check, public_service
 from catalog.features.acl.resolver import Caller
 from catalog.features.acl.values import ANONYMOUS, HIDDEN, ResolvedToken, Token
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Event, EventList
+from catalog.features.kv.queries import Keys
+from catalog.features.kv.values import KeyValue
 from catalog.features.local.requests import LocalCheck
 from catalog.features.queries.values import PreparedQuery, QueryResult
-from catalog.requests.reads import Keys, Reply
+from catalog.features.services.values import Instance, NodeCheck, NodeView, Service, View
+from catalog.features.sessions.values import Session
 from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import Request
+from catalog.store.query import Reply
 from catalog.unchecked import replaced
-from catalog.values.model import (
-    Coordinate,
-    Instance,
-    KeyValue,
-    NodeCheck,
-    NodeView,
-    Service,
-    Session,
-    View,
-)
 from catalog.values.results import Applied
 
 

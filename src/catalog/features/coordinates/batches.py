@@ -14,10 +14,10 @@ import trio
 from catalog.cluster.leader_task import check_leader
 from catalog.cluster.operator import UpdateCoordinate
 from catalog.errors import Busy
+from catalog.features.coordinates.values import Coordinate
 from catalog.rpc.codec import encode
 from catalog.rpc.request import answers
 from catalog.values.commands import COORDINATES_MAX, SetCoordinates
-from catalog.values.model import Coordinate
 from quorum import QuorumError, Server
 
 log = logging.getLogger("catalog")

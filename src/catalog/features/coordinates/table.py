@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from math import inf
 from typing import TypeVar
 
+from catalog.features.coordinates.values import Coordinate
 from catalog.state.rows import Rows, Table
 from catalog.store.snapshot import CoordinatesImage
-from catalog.values.model import Coordinate
 
 T = TypeVar("T")
 

@@ -17,8 +17,8 @@ from attrs import define
 import rumor
 from catalog.cluster.operator import UpdateCoordinate
 from catalog.errors import CatalogError
+from catalog.features.coordinates.values import Coordinate
 from catalog.rpc.request import Ask
-from catalog.values.model import Coordinate
 
 log = logging.getLogger("catalog")
 

@@ -15,10 +15,10 @@ from attrs import field, frozen
 from catalog.errors import ProtocolError
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
 from catalog.patterns import check_pattern
-from catalog.requests.reads import WAIT_SECONDS_MAX
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import FILTERED, WRITE, need
 from catalog.rpc.request import Answerer, Blocking, Request, request
+from catalog.store.query import WAIT_SECONDS_MAX
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""

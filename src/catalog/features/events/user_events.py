@@ -13,9 +13,9 @@ from attrs import Factory, define
 import rumor
 from catalog.errors import Busy, ProtocolError, Unavailable
 from catalog.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
+from catalog.features.services.values import Service
 from catalog.patterns import Pattern
 from catalog.rpc.request import answers
-from catalog.values.model import Service
 from rumor.core.messages import UserEvent
 
 log = logging.getLogger("catalog")

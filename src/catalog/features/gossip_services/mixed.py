@@ -12,9 +12,12 @@ from typing import Final
 import trio
 
 from catalog.errors import CatalogError
-from catalog.requests.reads import Consistency, Follow, GossipServices, Lookup, News
+from catalog.features.gossip_services.requests import GossipServices
+from catalog.features.services.queries import Lookup
 from catalog.rpc.request import Ask
+from catalog.store.query import Consistency
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Receiver, Request, Transport
+from catalog.watch.requests import Follow, News
 
 MERGED: Final = "merged"
 GOSSIP_ONLY: Final = "gossip-only"

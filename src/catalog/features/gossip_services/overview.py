@@ -13,9 +13,9 @@ from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.history.overview import failing_first, member_problems, summarize
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
 from catalog.features.history.server import Reader
+from catalog.features.services.checks import worst
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Handler
-from catalog.values.model import worst
 
 
 @define(eq=False)

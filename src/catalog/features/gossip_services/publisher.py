@@ -12,9 +12,9 @@ import rumor
 from catalog.errors import ProtocolError
 from catalog.features.gossip_services.view import PREFIX, GossipView, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
+from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
 from catalog.rpc.codec import dumps
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP, RAFT, CheckState, Service
 
 log = logging.getLogger("catalog")
 

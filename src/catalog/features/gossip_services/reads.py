@@ -16,14 +16,16 @@ from typing import Any, Final
 import trio
 
 from catalog.errors import CatalogError, Unavailable
+from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.gossip_services.results import FINDERS, union
 from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView
-from catalog.requests.reads import Consistency, GossipServices, Lookup, Read, Reply, Services
+from catalog.features.services.queries import Lookup, Services
+from catalog.features.services.values import GOSSIP, RAFT
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Handler
 from catalog.state.reads import Topic
+from catalog.store.query import Consistency, Read, Reply
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP, RAFT
 
 READS: Final = (*FINDERS, GossipServices)
 

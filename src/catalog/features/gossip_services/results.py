@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from catalog.features.gossip_services.view import GossipView
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
 from catalog.features.services.table import has_meta
-from catalog.requests.reads import Checks, GetNode, Lookup, Nodes, Read, Services
+from catalog.features.services.values import Instance, NodeCheck, NodeView, View
+from catalog.store.query import Read
 from catalog.unchecked import replaced
-from catalog.values.model import Instance, NodeCheck, NodeView, View
 
 Tags: TypeAlias = dict[str, tuple[str, ...]]
 

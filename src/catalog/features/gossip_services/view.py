@@ -20,10 +20,10 @@ import rumor
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
 from catalog.features.services.reconcile import ALIVE, SERVERS
+from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
 from catalog.rpc.codec import loads
 from catalog.state.reads import Topic
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP, CheckState, Instance, Node, NodeView, Service
 
 log = logging.getLogger("catalog")
 

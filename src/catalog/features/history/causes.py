@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from catalog.features.history.values import shorten
-from catalog.features.services.checks import GOSSIP_CHECK, SEVERITY, Probe
-from catalog.values.model import CheckState, Instance, NodeView, Service, Status
+from catalog.features.services.checks import GOSSIP_CHECK, SEVERITY, Probe, Status
+from catalog.features.services.values import CheckState, Instance, NodeView, Service
 
 NO_ANSWER = "its agent does not answer probes"
 

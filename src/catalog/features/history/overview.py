@@ -17,11 +17,11 @@ from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
 from catalog.features.history.server import MayRead, Reader, is_visible
 from catalog.features.history.values import HistoryEvent, HistoryKind, Problem
-from catalog.features.services.checks import SEVERITY
+from catalog.features.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import tags_of
+from catalog.features.services.values import Instance, NodeView
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
-from catalog.values.model import Instance, NodeView, Status, worst
 from quorumkit.nursery import background_tasks
 
 EVENTS_SHOWN: Final = 8

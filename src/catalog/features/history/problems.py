@@ -18,8 +18,8 @@ import rumor
 from catalog.errors import CatalogError
 from catalog.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
 from catalog.features.history.values import Problem
+from catalog.features.services.checks import Status
 from catalog.rpc.request import Ask
-from catalog.values.model import Status
 
 log = logging.getLogger("catalog")
 

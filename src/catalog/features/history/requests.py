@@ -11,11 +11,12 @@ from attrs import field, frozen
 from attrs.validators import ge, max_len
 
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog.features.services.checks import Status
+from catalog.features.sessions.values import Session
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
-from catalog.requests.reads import Consistency, Read
 from catalog.rpc.needs import FILTERED, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.values.model import Session, Status
+from catalog.store.query import Consistency, Read
 
 AGENT_PROBLEMS_MAX: Final = 8
 

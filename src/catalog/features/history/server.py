@@ -27,9 +27,9 @@ from catalog.features.history.values import (
     RecordLeader,
 )
 from catalog.features.sessions.expiry import Expiry
-from catalog.requests.reads import Reply
 from catalog.rpc.codec import encode
 from catalog.rpc.request import Request, answers
+from catalog.store.query import Reply
 from catalog.store.replica import Replica
 from catalog.unchecked import replaced
 

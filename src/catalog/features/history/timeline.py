@@ -25,9 +25,11 @@ from catalog.features.history.values import (
     RecordLeader,
     shorten,
 )
+from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.values import Instance, NodeView
+from catalog.features.sessions.values import Session
 from catalog.store.snapshot import TimelineImage
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP_CHECK, Instance, NodeView, Session, Status
 
 EVENTS_MAX: Final = {
     HistoryKind.SERVICE: 4096,

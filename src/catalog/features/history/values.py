@@ -10,8 +10,9 @@ from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
+from catalog.features.services.checks import Status
+from catalog.features.services.values import Instance
 from catalog.limits import check_name, check_optional_name, check_text
-from catalog.values.model import Instance, Status
 
 TEXT_CHARS_MAX: Final = 300
 """Causes and problems are cut to this length."""

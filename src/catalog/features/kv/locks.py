@@ -17,10 +17,10 @@ from attrs import Factory, define
 
 from catalog.features.kv.table import KeyTable
 from catalog.features.sessions.table import SessionTable
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.state.refusals import unknown_session
 from catalog.state.rows import Rows
 from catalog.values.commands import Acquire, Release
-from catalog.values.model import Behaviour, Session
 from catalog.values.results import Reason, Refusal
 
 

@@ -23,11 +23,11 @@ from typing import assert_never
 
 from attrs import Factory, define
 
+from catalog.features.kv.values import KeyDelta, KeyValue
 from catalog.state.refusals import conflict
 from catalog.state.rows import Groups
 from catalog.store.snapshot import KeysImage, Tombstone
 from catalog.values.commands import DeleteKey, KeyOperation, PutKey
-from catalog.values.model import KeyDelta, KeyValue
 from catalog.values.results import Reason
 
 TOMBSTONES_MAX = 4096

@@ -50,10 +50,12 @@ from catalog.features.local.requests import (
 )
 from catalog.features.local.saver import Saver
 from catalog.features.local.sync_interval import SyncInterval
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.queries import GetNode
+from catalog.features.services.values import RAFT, Node, NodeView, Service
 from catalog.limits import is_host_name
-from catalog.requests.reads import GetNode, Reply
 from catalog.rpc.request import Ask, answers
-from catalog.values.model import RAFT, Node, NodeView, Service, Status, TtlCheck
+from catalog.store.query import Reply
 
 log = logging.getLogger("catalog")
 

@@ -19,9 +19,10 @@ from attrs import define, evolve
 
 from catalog.errors import PermissionDenied, Unavailable
 from catalog.features.gossip_services.mixed import MixedTransport
-from catalog.requests.reads import Lookup, Reply
+from catalog.features.services.queries import Lookup
+from catalog.features.services.values import View
 from catalog.rpc.request import Ask, Request
-from catalog.values.model import View
+from catalog.store.query import Reply
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import Subscription

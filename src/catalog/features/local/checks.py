@@ -27,7 +27,7 @@ from catalog.features.services.checks import (
     Status,
     worst,
 )
-from catalog.values.model import NodeView
+from catalog.features.services.values import NodeView
 
 ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""

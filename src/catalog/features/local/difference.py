@@ -16,9 +16,11 @@ from typing import TypeAlias
 
 from attrs import frozen
 
+from catalog.cluster.requests import Role
 from catalog.features.acl.credentials import public_service
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.reconcile import ALIVE, SERVERS
+from catalog.features.services.values import CheckState, NodeView, Service
 from catalog.unchecked import replaced
 from catalog.values.commands import (
     DeregisterCheck,
@@ -30,7 +32,6 @@ from catalog.values.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.values.model import CheckState, NodeView, Role, Service
 
 
 @frozen

@@ -14,9 +14,9 @@ from math import inf
 from attrs import define, field
 
 from catalog.features.services.checks import Check, Probe, Status, TtlCheck
+from catalog.features.services.values import CheckState
 from catalog.limits import clip
 from catalog.unchecked import replaced
-from catalog.values.model import CheckState
 
 REMINDER_SECONDS = 30.0
 """The shortest time between two log lines about a check whose status has not changed."""

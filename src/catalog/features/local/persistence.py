@@ -26,9 +26,9 @@ from attrs import field, frozen
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import read_saved
 from catalog.errors import ProtocolError, StartError
-from catalog.features.services.checks import Status
+from catalog.features.services.checks import Check, Status
+from catalog.features.services.values import Service
 from catalog.rpc.codec import dumps, loads
-from catalog.values.model import Check, Service
 from quorumkit.durable_files import write_durably
 
 log = logging.getLogger("catalog")

@@ -15,6 +15,7 @@ from math import inf
 
 from attrs import Factory, define, evolve
 
+from catalog.cluster.requests import Role
 from catalog.errors import NotRegistered
 from catalog.features.local.deadlines import Deadlines
 from catalog.features.local.health import CheckRun
@@ -22,8 +23,8 @@ from catalog.features.local.persistence import CheckResult, Kept, KeptCheck
 from catalog.features.local.requests import LocalCheck
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
+from catalog.features.services.values import GOSSIP, CheckState, Node, Service
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP, CheckState, Node, Role, Service
 
 log = logging.getLogger("catalog")
 

@@ -9,7 +9,8 @@ from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog.features.acl.commands import of_service
-from catalog.features.services.checks import Check
+from catalog.features.services.checks import Check, Status
+from catalog.features.services.values import CheckState, Service
 from catalog.limits import (
     check_interval,
     check_name,
@@ -20,7 +21,6 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import FILTERED, READ, WRITE, Facts, Need, Needs
 from catalog.rpc.request import Answerer, Request, request
-from catalog.values.model import CheckState, Service, Status
 
 
 def _needs_to_register(request: Register, facts: Facts) -> list[Need]:

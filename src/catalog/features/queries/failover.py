@@ -17,9 +17,10 @@ import trio
 from attrs import evolve
 
 from catalog.errors import CatalogError
+from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.values import Failover, QueryResult
-from catalog.requests.reads import ExecuteQuery, Reply, RunQuery
 from catalog.rpc.request import Ask, Request
+from catalog.store.query import Reply
 from catalog.wan.requests import Datacenter, Datacenters
 
 log = logging.getLogger("catalog")

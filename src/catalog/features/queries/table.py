@@ -12,12 +12,13 @@ from functools import partial
 from attrs import Factory, define, evolve
 
 from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
+from catalog.features.services.values import Instance
 from catalog.patterns import Pattern
 from catalog.state.rows import Rows, Table, written
 from catalog.store.snapshot import QueriesImage
 from catalog.unchecked import replaced
-from catalog.values.model import Instance, Status, worst
 from catalog.values.results import Reason, Refusal
 
 PLACEHOLDER = re.compile(r"\$\{(?:name\.(full|prefix|suffix)|match\((\d{1,2})\)|agent\.segment)\}")

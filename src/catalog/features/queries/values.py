@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
+from catalog.features.services.values import Instance
 from catalog.limits import (
     check_name,
     check_names,
@@ -28,7 +29,6 @@ from catalog.limits import (
     strings,
 )
 from catalog.patterns import check_pattern
-from catalog.values.model import Instance
 
 
 @frozen

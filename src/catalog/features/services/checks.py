@@ -1,6 +1,6 @@
 """The definitions of health checks, as they are registered.
 
-`catalog.values.model.CheckState` has the results. The types are Consul's: the application reports
+`catalog.CheckState` has the results. The types are Consul's: the application reports
 to a TTL check, an alias check copies the status of another service or node, and the agent runs the
 probes of all others.
 

@@ -28,9 +28,10 @@ from typing import Final
 from attrs import Factory, define
 
 from catalog.cluster.requests import MemberHealth
+from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Status
 from catalog.features.services.reconcile import FAILED, MemberView
+from catalog.features.services.values import CheckState, NodeView
 from catalog.values.commands import DeregisterNode, Operation, SetNodeHealth
-from catalog.values.model import GOSSIP_CHECK, KEPT_OUTPUT, CheckState, NodeView, Status
 
 KEPT: Final = CheckState(GOSSIP_CHECK, Status.PASSING, KEPT_OUTPUT)
 """The health of a node that is failed and stays in use."""

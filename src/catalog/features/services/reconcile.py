@@ -21,7 +21,9 @@ from typing import Final, assert_never
 
 from attrs import evolve, frozen
 
-from catalog.cluster.requests import MemberHealth
+from catalog.cluster.requests import MemberHealth, Role
+from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.values import CheckState, Node, NodeView, Service
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeregisterNode,
@@ -30,7 +32,6 @@ from catalog.values.commands import (
     RegisterService,
     SetNodeHealth,
 )
-from catalog.values.model import GOSSIP_CHECK, CheckState, Node, NodeView, Role, Service, Status
 
 ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
 FAILED = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")

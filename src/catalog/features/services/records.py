@@ -10,9 +10,10 @@ from collections.abc import Iterable
 
 from attrs import Factory, define
 
+from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.values import CheckState, Instance, NodeView
 from catalog.store.snapshot import InstanceRow, NodeRow
 from catalog.unchecked import replaced
-from catalog.values.model import GOSSIP_CHECK, CheckState, Instance, NodeView, Status
 
 NODE = ""
 """The owner of checks that belong to the node, and not to a service."""

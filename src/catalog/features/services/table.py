@@ -19,7 +19,19 @@ from collections.abc import Iterable, Mapping
 
 from attrs import Factory, define
 
+from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.records import NODE, NodeRecord, Records
+from catalog.features.services.values import (
+    Change,
+    ChangeKind,
+    CheckState,
+    Instance,
+    Node,
+    NodeCheck,
+    NodeView,
+    Service,
+    View,
+)
 from catalog.state.refusals import (
     check_taken,
     conflict,
@@ -37,19 +49,6 @@ from catalog.values.commands import (
     RegisterCheck,
     RegisterNode,
     RegisterService,
-)
-from catalog.values.model import (
-    GOSSIP_CHECK,
-    Change,
-    ChangeKind,
-    CheckState,
-    Instance,
-    Node,
-    NodeCheck,
-    NodeView,
-    Service,
-    Status,
-    View,
 )
 from catalog.values.results import Reason
 

@@ -14,12 +14,12 @@ import trio
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.features.history.values import RecordExpiry
 from catalog.features.sessions.leases import SessionClock
-from catalog.requests.writes import RenewSession
+from catalog.features.sessions.requests import RenewSession
+from catalog.features.sessions.values import Session
 from catalog.rpc.codec import encode
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
 from catalog.values.commands import DestroySession, batches
-from catalog.values.keys import Session
 
 log = logging.getLogger("catalog")
 

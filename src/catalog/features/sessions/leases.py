@@ -24,7 +24,7 @@ from typing import Final
 from attrs import Factory, define
 
 from catalog.features.local.deadlines import Deadlines
-from catalog.values.keys import Session
+from catalog.features.sessions.values import Session
 
 GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal."""

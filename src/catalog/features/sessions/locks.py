@@ -1,6 +1,6 @@
 """Sessions that are kept alive, and the locks, semaphores and elections that depend on them.
 
-A session (`catalog.values.keys.Session`) is renewed as long as its `with` block runs. The servers
+A session is renewed as long as its `with` block runs. The servers
 end it no earlier than its TTL after the last renewal. So the owner counts from the moment at which
 it *sent* the last renewal that succeeded. One TTL later the session may have ended, and the block
 is cancelled with `SessionLost` (Chubby's session lease, Burrows 2006, section 2.8).
@@ -34,9 +34,13 @@ from attrs import evolve, frozen
 
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
-from catalog.requests.reads import Consistency, Get, Items, Read
-from catalog.requests.writes import RenewSession, Write
+from catalog.features.kv.queries import Get, Items
+from catalog.features.kv.values import FencingToken, KeyValue
+from catalog.features.sessions.requests import RenewSession
+from catalog.features.sessions.values import Session
+from catalog.requests.writes import Write
 from catalog.rpc.request import Ask
+from catalog.store.query import Consistency, Read
 from catalog.values.commands import (
     Acquire,
     CreateSession,
@@ -46,7 +50,6 @@ from catalog.values.commands import (
     Release,
     Transaction,
 )
-from catalog.values.keys import FencingToken, KeyValue, Session
 from catalog.values.results import Applied, Refusal
 from catalog.watch.background import background_task
 from quorumkit.backoff import pauses

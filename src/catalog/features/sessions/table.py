@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from attrs import Factory, define
 
+from catalog.features.sessions.values import Session
 from catalog.state.rows import Groups, Indexes, Rows, written
 from catalog.store.snapshot import SessionsImage
-from catalog.values.model import Session
 from catalog.values.results import Reason, Refusal
 
 

@@ -20,10 +20,10 @@ from catalog.config.access import AccessConfig
 from catalog.config.agent import RAFT, AgentConfig, parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
-from catalog.features.services.checks import Check
+from catalog.features.services.checks import Check, Status
+from catalog.features.services.values import Service, ServiceAddress, Weights
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.values.model import Service, ServiceAddress, Status, Weights
 
 __all__ = ["Settings", "change_rules", "load_services", "load_settings", "parse_settings"]
 

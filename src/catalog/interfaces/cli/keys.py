@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import Any
 
 import catalog
+from catalog.features.kv.queries import Keys
+from catalog.features.kv.values import KeyValue
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.interfaces.cli.queries import consistency
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.requests.reads import Keys
 from catalog.requests.writes import Write
 from catalog.values.commands import Acquire, Operation, PutKey, Release
-from catalog.values.model import KeyValue
 
 __all__ = ["run"]
 

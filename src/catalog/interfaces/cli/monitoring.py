@@ -18,7 +18,7 @@ from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.output import print_json, print_table, say, say_coloured, table
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import CONTROL
-from catalog.requests.reads import Consistency
+from catalog.store.query import Consistency
 
 __all__ = ["run", "screen"]
 

@@ -6,16 +6,9 @@ from typing import Any
 
 from catalog.cluster.requests import Member
 from catalog.features.events.requests import Event
-from catalog.values.keys import KeyChange
-from catalog.values.model import (
-    Change,
-    CheckState,
-    Instance,
-    KeyValue,
-    NodeCheck,
-    NodeView,
-    Session,
-)
+from catalog.features.kv.values import KeyChange, KeyValue
+from catalog.features.services.values import Change, CheckState, Instance, NodeCheck, NodeView
+from catalog.features.sessions.values import Session
 
 __all__ = [
     "change",

@@ -7,12 +7,14 @@ from math import isfinite
 
 import catalog
 from catalog.cluster.requests import Info, Member, MemberHealth
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Instance
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.requests.reads import Consistency, Coordinates
-from catalog.values.model import CheckState, Instance, Status
+from catalog.store.query import Consistency
 from catalog.wan.requests import Datacenters
 
 __all__ = ["INSTANCE_HEADER", "consistency", "instance_row", "output_line", "reason", "run"]

@@ -6,10 +6,11 @@ import argparse
 
 import catalog
 from catalog.features.local.requests import LocalChecks
+from catalog.features.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
+from catalog.features.services.values import Service
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import print_json, print_table, say
-from catalog.values.model import Check, HttpCheck, Service, TcpCheck, TtlCheck
 
 __all__ = ["run"]
 

@@ -6,14 +6,13 @@ import argparse
 
 import catalog
 from catalog.cluster.requests import Info
+from catalog.features.sessions.requests import GetSession, RenewSession
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.interfaces.cli.queries import consistency
-from catalog.requests.reads import AskedSession
-from catalog.requests.writes import RenewSession
-from catalog.values.keys import Behaviour, Session
 
 __all__ = ["run"]
 
@@ -54,7 +53,7 @@ async def list_sessions(client: catalog.Catalog, options: argparse.Namespace) ->
 
 async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:
     """Show one session."""
-    found = (await client.ask(AskedSession(options.id))).value
+    found = (await client.ask(GetSession(options.id))).value
     if found is None:
         raise Failure(f"session info: there is no session {options.id!r}: it has ended")
     _show((found,), options)

@@ -14,14 +14,15 @@ from attrs import evolve, frozen
 
 import catalog
 from catalog.features.events.requests import Events
+from catalog.features.kv.values import KeyChange
+from catalog.features.services.queries import Checks, Nodes, Services
+from catalog.features.services.values import View
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.asking import ask
 from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import print_json, print_table, say
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
-from catalog.requests.reads import Checks, Nodes, Read, Services
-from catalog.values.keys import KeyChange
-from catalog.values.model import View
+from catalog.store.query import Read
 
 __all__ = ["run"]
 

@@ -26,9 +26,9 @@ from attrs import define, field
 
 import catalog
 from catalog.config.agent import Address
+from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.services.values import Instance
 from catalog.interfaces.demo.provider import BODY_BYTES_MAX, count_words
-from catalog.requests.reads import ExecuteQuery
-from catalog.values.model import Instance
 
 __all__ = ["Consumer", "main", "texts"]
 

@@ -20,7 +20,8 @@ import trio
 
 import catalog
 from catalog.config.agent import Address, format_address, parse_address
-from catalog.values.model import HttpCheck, Service
+from catalog.features.services.checks import HttpCheck
+from catalog.features.services.values import Service
 
 __all__ = ["BODY_BYTES_MAX", "WordServer", "count_words", "main"]
 

@@ -8,7 +8,7 @@ import trio
 
 import catalog
 from catalog import Catalog
-from catalog.requests.reads import Consistency
+from catalog.store.query import Consistency
 
 __all__ = ["count_lost"]
 

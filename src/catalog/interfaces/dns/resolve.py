@@ -19,6 +19,10 @@ from dns.rdatatype import RdataType
 
 from catalog import Catalog
 from catalog.cluster.requests import MemberHealth, Members, Role
+from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.services.checks import Status
+from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import Instance, NodeView
 from catalog.interfaces.dns.names import (
     AddressName,
     Apex,
@@ -34,8 +38,7 @@ from catalog.interfaces.dns.names import (
 from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
-from catalog.requests.reads import Consistency, ExecuteQuery, GetNode, Lookup, Nodes, Services
-from catalog.values.model import Instance, NodeView, Status
+from catalog.store.query import Consistency
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Found", "Resolver"]

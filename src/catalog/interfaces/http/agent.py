@@ -23,6 +23,8 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
+from catalog.features.services.checks import Status, worst
+from catalog.features.services.values import Service
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -32,7 +34,6 @@ from catalog.interfaces.http.registry import filter_of
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.values.model import Service, Status, worst
 
 __all__ = [
     "checks",

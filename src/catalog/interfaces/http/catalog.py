@@ -8,6 +8,8 @@ from typing import Any
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import Instance, Node
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -23,7 +25,6 @@ from catalog.interfaces.http.to_json import (
     node,
     node_services,
 )
-from catalog.requests.reads import GetNode, Lookup, Nodes, Services
 from catalog.values.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -34,7 +35,6 @@ from catalog.values.commands import (
     RegisterService,
     Transaction,
 )
-from catalog.values.model import Instance, Node
 from catalog.wan.requests import Datacenters
 
 __all__ = [

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.values import Coordinate
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import COORDINATE_FIELDS, Json, coordinate
-from catalog.requests.reads import Coordinates
 from catalog.values.commands import SetCoordinates
-from catalog.values.model import Coordinate
 from catalog.wan.requests import Datacenters, WanServer
 
 __all__ = ["datacenters", "node", "nodes", "update"]

@@ -25,11 +25,18 @@ from catalog.features.services.checks import (
     TtlCheck,
     UdpCheck,
 )
+from catalog.features.services.values import (
+    RAFT,
+    CheckState,
+    Node,
+    Service,
+    ServiceAddress,
+    Weights,
+)
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.errors import HttpError
-from catalog.values.model import RAFT, CheckState, Node, Service, ServiceAddress, Weights
 
 __all__ = [
     "check_of",

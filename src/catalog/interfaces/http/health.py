@@ -6,6 +6,8 @@ from typing import Final
 
 from starlette.responses import Response
 
+from catalog.features.services.checks import Status
+from catalog.features.services.queries import Checks, GetNode
 from catalog.interfaces.http.catalog import lookup, with_tags
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -18,8 +20,6 @@ from catalog.interfaces.http.to_json import (
     node_check,
     node_checks,
 )
-from catalog.requests.reads import Checks, GetNode
-from catalog.values.model import Status
 
 __all__ = ["checks", "in_state", "node", "service"]
 

@@ -12,14 +12,14 @@ from urllib.parse import quote, unquote
 
 from starlette.responses import Response
 
+from catalog.features.kv.queries import Get, Items
+from catalog.features.kv.values import KeyValue
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.to_json import Json
-from catalog.requests.reads import Get, Items
 from catalog.values.commands import DeleteKey, PutKey
-from catalog.values.model import KeyValue
 
 __all__ = ["check", "delete", "get", "listing", "match", "put"]
 

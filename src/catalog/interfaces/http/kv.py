@@ -7,6 +7,7 @@ from typing import Final
 from starlette.responses import Response
 
 from catalog.errors import Refused
+from catalog.features.kv.queries import Get, Items, Keys
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -14,7 +15,6 @@ from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty, json_list
 from catalog.interfaces.http.to_json import key_value
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.requests.reads import Get, Items, Keys
 from catalog.values.commands import Acquire, Command, DeleteKey, PutKey, Release
 from catalog.values.results import Refusal
 

@@ -10,14 +10,14 @@ from starlette.responses import Response
 from catalog.features.history.requests import History, InstancesAt, LockHolders, Overview
 from catalog.features.history.values import HistoryKind
 from catalog.features.services.checks import SEVERITY
+from catalog.features.services.queries import Lookup, Nodes
+from catalog.features.services.values import Instance
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.registry import filter_of, read
 from catalog.interfaces.http.responses import OBJECTS_PER_STEP, json_list
 from catalog.interfaces.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.requests.reads import Lookup, Nodes
-from catalog.values.model import Instance
 
 __all__ = ["history", "instances", "instances_at", "locks", "overview"]
 

@@ -19,13 +19,14 @@ from catalog.cluster.operator import (
 )
 from catalog.cluster.requests import InspectCluster
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.services.queries import Nodes
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
-from catalog.requests.reads import Consistency, Nodes
+from catalog.store.query import Consistency
 from catalog.values.commands import SetAutopilotConfig
 from catalog.values.results import Refusal
 

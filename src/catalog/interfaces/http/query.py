@@ -7,6 +7,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
@@ -15,7 +16,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
-from catalog.requests.reads import AskedQuery, ExecuteQuery, ExplainQuery, Queries
 from catalog.values.commands import DeleteQuery, SetQuery
 from quorumkit.listeners import plain_host
 
@@ -34,7 +34,7 @@ async def create(call: Call) -> Response:
 async def replace(call: Call) -> Response:
     """Replace a query."""
     query_id = call.part("query", missing=MISSING)
-    if (await call.ask(AskedQuery(query_id))).value is None:
+    if (await call.ask(GetQuery(query_id))).value is None:
         raise HttpError(404, "Query not found")
     await write(call, SetQuery(_query(query_id, await read_fields(call.request))))
     return empty()
@@ -54,7 +54,7 @@ async def listing(call: Call) -> Response:
 
 async def one(call: Call) -> Response:
     """Return one query, in a list."""
-    found, headers = await read(call, AskedQuery(call.part("query", missing=MISSING)))
+    found, headers = await read(call, GetQuery(call.part("query", missing=MISSING)))
     if found is None:
         raise HttpError(404, "Query not found")
     return call.json([prepared_query(found)], headers=headers)

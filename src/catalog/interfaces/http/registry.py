@@ -13,14 +13,15 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog.errors import Refused
+from catalog.features.services.queries import Lookup
 from catalog.interfaces.filters import Fields, parse_filter
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.requests.reads import Consistency, Lookup, Read, Reply
 from catalog.requests.writes import Write
+from catalog.store.query import Consistency, Read, Reply
 from catalog.values.commands import Command
 from catalog.values.results import Applied, Refusal
 

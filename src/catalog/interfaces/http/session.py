@@ -8,15 +8,14 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from catalog.cluster.requests import Info
+from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
-from catalog.requests.reads import AskedSession, Sessions
-from catalog.requests.writes import RenewSession
 from catalog.values.commands import CreateSession, DestroySession
-from catalog.values.model import Behaviour, Session
 
 __all__ = ["create", "destroy", "info", "listing", "of_node", "renew"]
 
@@ -79,7 +78,7 @@ async def renew(call: Call) -> Response:
 
 async def info(call: Call) -> Response:
     """Return a list with the session, or an empty list."""
-    session, headers = await read(call, AskedSession(call.part("session", missing=MISSING)))
+    session, headers = await read(call, GetSession(call.part("session", missing=MISSING)))
     return call.json([] if session is None else [to_json.session(session)], headers=headers)
 
 

@@ -14,22 +14,22 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.values import KeyValue
 from catalog.features.queries.values import PreparedQuery
 from catalog.features.services.checks import Check, Probe
-from catalog.interfaces.filters import ANY_KEY
-from catalog.interfaces.http.durations import format_duration, nanoseconds
-from catalog.values.model import (
+from catalog.features.services.values import (
     RAFT,
     CheckState,
-    Coordinate,
     Instance,
-    KeyValue,
     Node,
     NodeCheck,
     NodeView,
     Service,
-    Session,
 )
+from catalog.features.sessions.values import Session
+from catalog.interfaces.filters import ANY_KEY
+from catalog.interfaces.http.durations import format_duration, nanoseconds
 
 __all__ = [
     "CATALOG_SERVICE_FIELDS",

@@ -14,6 +14,9 @@ from typing import Final
 
 from starlette.responses import Response
 
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.queries import Nodes
+from catalog.features.services.values import Instance, NodeCheck
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_list
 from catalog.interfaces.http.endpoint import Call
@@ -21,7 +24,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.requests.reads import Nodes
 from catalog.values.commands import (
     BATCH_COMMANDS_MAX,
     Acquire,
@@ -46,7 +48,6 @@ from catalog.values.commands import (
     Step,
     Transaction,
 )
-from catalog.values.model import Instance, KeyValue, NodeCheck
 from catalog.values.results import Applied, Refusal, Value
 
 __all__ = ["commit"]

@@ -48,7 +48,10 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.values import DeleteRole
+from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Events, FireEvent
+from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -56,6 +59,7 @@ from catalog.features.history.requests import (
     Overview,
     ReportAgent,
 )
+from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -69,34 +73,21 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.reads import (
-    AskedQuery,
-    AskedSession,
-    Checks,
-    Coordinates,
+from catalog.features.queries.requests import (
     ExecuteQuery,
     ExplainQuery,
-    Follow,
-    FollowKeys,
-    FollowMany,
-    Get,
-    GetNode,
-    GossipServices,
-    Items,
-    Keys,
-    Lookup,
-    Nodes,
+    GetQuery,
     Queries,
     RunQuery,
-    Services,
-    Sessions,
 )
-from catalog.requests.writes import RenewSession
+from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.values import Session
 from catalog.rpc.request import Request
 from catalog.values import commands as c
-from catalog.values.model import Coordinate, Session
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from catalog.watch.requests import Follow, FollowKeys, FollowMany
 
 OPEN = "open"
 ID, OTHER = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12")
@@ -187,7 +178,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
         Members(), Lookup("sv-a"), Lookup("sv-ab", max_age=60), Services(), Nodes(),
         GossipServices(),
         Nodes(after=1), GetNode("node-x"), Checks(), Keys(), Items(), Sessions(),
-        Keys("ka/", separator="/"), AskedSession(ID), Queries(), ExecuteQuery("qa"),
+        Keys("ka/", separator="/"), GetSession(ID), Queries(), ExecuteQuery("qa"),
         ExecuteQuery("qa-token"), ExplainQuery("qa-token"), RunQuery(QUERY.service),
         Coordinates(), LocalServices(), LocalChecks(), Events(), ResolveToken(),
         Authorize(()), History(), InstancesAt(2**42), Overview(), LockHolders(),
@@ -207,7 +198,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
     "node:write:n1": [Maintain(), RegisterLocalCheck(TtlCheck(600, id="node"))],
     "node:write:node-x": [UpdateCoordinate(PLACE), ReportAgent("node-x", 1)],
     "session:write:node-x": [RenewSession(ID)],
-    "query:read:qa": [AskedQuery(ID)],
+    "query:read:qa": [GetQuery(ID)],
     "event:write:ev": [FireEvent("ev")],
     "agent:read:n1": [Metrics(), InspectAgent()],
     "agent:write:n1": [Leave(), Reload(), JoinGossip(("127.0.0.1:1",)),

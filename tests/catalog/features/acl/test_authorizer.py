@@ -24,21 +24,14 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.values import DeleteToken, SetToken, Token
+from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import Deregister, LocalServices, Register
+from catalog.features.queries.requests import ExecuteQuery, GetQuery, Queries
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.reads import (
-    AskedQuery,
-    ExecuteQuery,
-    Follow,
-    Get,
-    Items,
-    Keys,
-    Lookup,
-    Nodes,
-    Queries,
-    Services,
-    Sessions,
-)
+from catalog.features.services.queries import Lookup, Nodes, Services
+from catalog.features.services.values import Service
+from catalog.features.sessions.requests import Sessions
+from catalog.features.sessions.values import Session
 from catalog.requests.writes import Write
 from catalog.values.commands import (
     Batch,
@@ -50,8 +43,8 @@ from catalog.values.commands import (
     SetQuery,
     Transaction,
 )
-from catalog.values.model import Service, Session
 from catalog.values.results import Refusal
+from catalog.watch.requests import Follow
 
 ROOT = "root"
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -229,7 +222,7 @@ async def test_a_query_shows_what_its_own_token_may_read(agent, make_token):
     assert reader not in repr(result)
     assert () == (await agent.ask(Queries())).value
     with pytest.raises(PermissionDenied):
-        await agent.ask(AskedQuery(query.id))
+        await agent.ask(GetQuery(query.id))
 
 
 async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
@@ -237,7 +230,7 @@ async def test_a_query_without_a_name_is_open_to_those_who_know_its_id(agent):
     query = PreparedQuery(str(uuid4()), QueryService("web"))
     await agent.ask(Write(SetQuery(query), acl_token=ROOT))
 
-    assert query.id == (await agent.ask(AskedQuery(query.id))).value.id
+    assert query.id == (await agent.ask(GetQuery(query.id))).value.id
     assert () == (await agent.ask(Queries())).value
 
 

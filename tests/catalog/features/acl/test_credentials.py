@@ -11,7 +11,7 @@ from catalog.features.history.requests import History, Overview
 from catalog.features.local.requests import LocalChecks, LocalService, LocalServices
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import ScriptCheck
-from catalog.requests.reads import Lookup
+from catalog.features.services.queries import Lookup
 from tests.catalog.features.acl.conftest import ROOT
 
 SECRET = "hunter2"

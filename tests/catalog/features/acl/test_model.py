@@ -35,16 +35,21 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.values import Identity, Policy, Role, SetPolicy, SetRole, SetToken, Token
 from catalog.features.events.requests import FireEvent
+from catalog.features.kv.queries import Items
 from catalog.features.local.requests import LocalChecks, LocalServices
+from catalog.features.queries.requests import Queries
+from catalog.features.services.queries import GetNode
+from catalog.features.sessions.requests import Sessions
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http import disabled
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.reads import FollowMany, GetNode, Items, Queries, Reply, Sessions
 from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
 from catalog.rpc.request import request as declare
+from catalog.store.query import Reply
 from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
+from catalog.watch.requests import FollowMany
 from tests.catalog.features.acl import cases
 
 TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))

@@ -10,9 +10,11 @@ from catalog.features.history.requests import (
     ReportAgent,
 )
 from catalog.features.history.values import Problem
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.values import Node, Service
+from catalog.features.sessions.values import Session
 from catalog.requests.writes import Write
 from catalog.values import commands as c
-from catalog.values.model import Node, Service, Session, Status, TtlCheck
 
 
 async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):

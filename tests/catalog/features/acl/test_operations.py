@@ -25,10 +25,13 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.server import AccessServer
 from catalog.features.acl.values import DeletePolicy, Policy, SetPolicy, SetToken, Token
+from catalog.features.kv.queries import Get
+from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
-from catalog.requests.reads import Consistency, ExecuteQuery, Get, GetNode
+from catalog.features.services.queries import GetNode
 from catalog.requests.writes import Write
 from catalog.rpc.codec import decode, encode
+from catalog.store.query import Consistency
 from catalog.values.commands import SetQuery
 from catalog.wan.requests import Datacenters, JoinWan
 

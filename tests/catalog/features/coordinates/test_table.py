@@ -7,7 +7,7 @@ from math import inf
 import pytest
 
 from catalog.features.coordinates.table import CoordinateTable
-from catalog.values.model import Coordinate
+from catalog.features.coordinates.values import Coordinate
 
 A = Coordinate("a", (0.0, 0.0), height=0.0)
 B = Coordinate("b", (0.003, 0.004), height=0.001, adjustment=0.002)

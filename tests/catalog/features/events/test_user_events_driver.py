@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from catalog import Service
+from catalog.features.coordinates.requests import Coordinates
 from catalog.features.events.requests import EVENTS_MAX, Events, FireEvent
-from catalog.requests.reads import Coordinates
 
 PATIENCE = 40.0
 

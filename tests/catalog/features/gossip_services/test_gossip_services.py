@@ -13,10 +13,10 @@ import trio.testing
 
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
 from catalog.features.local.requests import LocalServices
+from catalog.features.services.queries import Checks, GetNode, Lookup, Services
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.reads import Checks, GetNode, Lookup, Services
 from catalog.wan.requests import Datacenters
 from tests.catalog.conftest import PATIENCE
 

@@ -15,10 +15,12 @@ from catalog.features.history.values import (
     RecordAgent,
     RecordLeader,
 )
+from catalog.features.services.checks import HttpCheck, Status, TtlCheck
+from catalog.features.services.values import Node, Service
+from catalog.features.sessions.values import Session
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.values import commands as c
-from catalog.values.model import HttpCheck, Node, Service, Session, Status, TtlCheck
 from quorum.core.messages import Entries
 
 NOON = 1_800_000_000_000

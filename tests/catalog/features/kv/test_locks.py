@@ -6,8 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from catalog.features.kv.values import FencingToken
+from catalog.features.queries.requests import GetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.requests.reads import AskedQuery
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Node
+from catalog.features.sessions.values import Behaviour, Session
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     Acquire,
@@ -24,7 +28,6 @@ from catalog.values.commands import (
     SetNodeHealth,
     SetQuery,
 )
-from catalog.values.model import Behaviour, CheckState, FencingToken, Node, Session, Status
 from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]
@@ -180,7 +183,7 @@ def test_a_deleted_lock_has_no_holder(held: Registry, write: Write) -> None:
 def test_a_query_ends_with_its_session(held: Registry, write: Write) -> None:
     """A prepared query may be bound to a session."""
     write(held, SetQuery(PreparedQuery("q", QueryService("web"), session="a")))
-    assert held.find(AskedQuery("q"))[0] is not None
+    assert held.find(GetQuery("q"))[0] is not None
     write(held, DestroySession("a"))
 
-    assert held.find(AskedQuery("q"))[0] is None
+    assert held.find(GetQuery("q"))[0] is None

@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.features.kv.table import TOMBSTONE_MS, TOMBSTONES_MAX, KeyTable
+from catalog.features.kv.values import KeyDelta, KeyValue
 from catalog.store.snapshot import Tombstone
 from catalog.values.commands import DeleteKey, PutKey
-from catalog.values.model import KeyDelta, KeyValue
 from catalog.values.results import Refusal
 
 

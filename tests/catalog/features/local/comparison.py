@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from catalog.features.local import difference as anti_entropy
 from catalog.features.local.registrations import LocalState
+from catalog.features.services.values import NodeView
 from catalog.values.commands import Operation
-from catalog.values.model import NodeView
 
 __all__ = ["difference"]
 

@@ -24,13 +24,15 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
+from catalog.features.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.queries import GetNode
+from catalog.features.services.values import Node, Service
 from catalog.limits import META_VALUE_CHARS_MAX
-from catalog.requests.reads import GetNode, Reply
 from catalog.requests.writes import Write
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
+from catalog.store.query import Reply
 from catalog.values.commands import DeregisterNode, DeregisterService, RegisterService
-from catalog.values.model import HttpCheck, Node, Service, Status, TcpCheck, TtlCheck
 
 NODE = Node("n", "10.0.0.1")
 

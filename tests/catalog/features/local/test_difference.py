@@ -6,9 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
+from catalog.cluster.requests import Role
 from catalog.features.local.difference import difference as compare
 from catalog.features.local.difference import stored_after
 from catalog.features.local.registrations import LocalState
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.values import CheckState, Node, Service
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeregisterCheck,
@@ -17,7 +20,6 @@ from catalog.values.commands import (
     RegisterService,
     SetCheck,
 )
-from catalog.values.model import CheckState, Node, Role, Service, Status, TtlCheck
 from catalog.values.results import Applied
 from tests.catalog.features.local.comparison import difference
 

@@ -7,7 +7,8 @@ from math import inf
 import pytest
 
 from catalog.features.local.health import CheckRun
-from catalog.values.model import Check, CheckState, HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.values import CheckState
 
 P, W, C = Status.PASSING, Status.WARNING, Status.CRITICAL
 

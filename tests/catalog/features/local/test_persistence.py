@@ -7,8 +7,8 @@ import pytest
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog.features.local.persistence import Kept, KeptCheck, open_record
-from catalog.features.services.checks import AliasCheck, ScriptCheck
-from catalog.values.model import HttpCheck, Service, TtlCheck, Weights
+from catalog.features.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
+from catalog.features.services.values import Service, Weights
 
 KEPT = Kept(
     "n",

@@ -17,7 +17,7 @@ from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.checks import CheckRunner, alias_result
 from catalog.features.local.probes import PROBES
 from catalog.features.services.checks import AliasCheck, GrpcCheck, HttpCheck, ScriptCheck, UdpCheck
-from catalog.values.model import CheckState, Instance, NodeView, Service
+from catalog.features.services.values import CheckState, Instance, NodeView, Service
 
 SERVING = b"\0\0\0\0\2\x08\x01"
 """gRPC's health message: not compressed, two bytes, state 1."""

@@ -9,9 +9,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog.cluster.requests import Role
 from catalog.errors import NotRegistered
 from catalog.features.local.registrations import LocalState
+from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.reconcile import ALIVE
+from catalog.features.services.values import Node, Service
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.values.commands import (
@@ -23,7 +26,6 @@ from catalog.values.commands import (
     SetNodeHealth,
     batches,
 )
-from catalog.values.model import Node, Role, Service, Status, TtlCheck
 from catalog.values.results import Applied
 from quorum.core.messages import Entries
 from tests.catalog.features.local.comparison import difference

@@ -9,13 +9,14 @@ import pytest
 import trio
 from attrs import define, field
 
-from catalog.cluster.requests import Member, MemberHealth
+from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.errors import NoPath
 from catalog.features.queries.failover import TRY_SECONDS_MAX, candidates, execute
+from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
-from catalog.requests.reads import Consistency, ExecuteQuery, Reply, RunQuery
+from catalog.features.services.values import Instance, Node, Service
 from catalog.rpc.request import Request
-from catalog.values.model import Instance, Node, Role, Service
+from catalog.store.query import Consistency, Reply
 from catalog.wan.requests import Datacenter, Datacenters, WanServer
 
 

@@ -7,8 +7,12 @@ from typing import Any
 
 import pytest
 
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, Queries, RunQuery
 from catalog.features.queries.values import PreparedQuery, QueryService, Template
-from catalog.requests.reads import ExecuteQuery, ExplainQuery, Lookup, Queries, RunQuery
+from catalog.features.services.checks import Status
+from catalog.features.services.queries import Lookup
+from catalog.features.services.values import CheckState, Node, Service
 from catalog.state.registry import Registry
 from catalog.values.commands import (
     DeleteQuery,
@@ -19,7 +23,6 @@ from catalog.values.commands import (
     SetCoordinates,
     SetQuery,
 )
-from catalog.values.model import CheckState, Coordinate, Node, Service, Status
 from catalog.values.results import Applied, Refusal
 
 Write = Callable[..., list[Applied]]

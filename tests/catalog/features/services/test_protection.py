@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from catalog.cluster.requests import MemberHealth
 from catalog.features.services.protection import KEPT, Guard
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
+from catalog.features.services.values import Node, Service
 from catalog.state.registry import Registry
 from catalog.values.commands import RegisterService, batches
-from catalog.values.model import Node, Service
 
 NAMES = [f"n{number}" for number in range(10)]
 

@@ -9,8 +9,10 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.requests import MemberHealth
+from catalog.cluster.requests import MemberHealth, Role
+from catalog.features.services.checks import Status
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
+from catalog.features.services.values import Node, Service
 from catalog.rpc.codec import encode
 from catalog.state.registry import Registry
 from catalog.values.commands import (
@@ -22,7 +24,6 @@ from catalog.values.commands import (
     SetNodeHealth,
     batches,
 )
-from catalog.values.model import Node, Role, Service, Status
 from catalog.values.results import Applied
 from quorum.core.messages import Entries
 

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.table import ServiceTable
-from catalog.values.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-)
-from catalog.values.model import (
+from catalog.features.services.values import (
     Change,
     ChangeKind,
     CheckState,
@@ -21,9 +14,15 @@ from catalog.values.model import (
     Node,
     NodeView,
     Service,
-    Status,
-    TtlCheck,
     View,
+)
+from catalog.values.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
 )
 from catalog.values.results import Reason, Refusal
 

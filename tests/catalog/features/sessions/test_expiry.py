@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from catalog.features.services.values import Node
 from catalog.features.sessions.expiry import Expiry
+from catalog.features.sessions.values import Session
 from catalog.state.watch import WatchedRegistry
 from catalog.values.commands import CreateSession, RegisterNode
-from catalog.values.keys import Session
-from catalog.values.model import Node
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.features.sessions.leases import RETRY_SECONDS, SessionClock
-from catalog.values.model import Session
+from catalog.features.sessions.values import Session
 
 
 def session(name: str = "s", ttl: float | None = 10.0) -> Session:

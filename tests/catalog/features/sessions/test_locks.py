@@ -10,12 +10,15 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.cluster.requests import AgentInfo, Info
+from catalog.cluster.requests import AgentInfo, Info, Role
 from catalog.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
-from catalog.requests.reads import Read, Reply
-from catalog.requests.writes import RenewSession, Write
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Node
+from catalog.features.sessions.requests import RenewSession
+from catalog.requests.writes import Write
 from catalog.state.registry import Registry
+from catalog.store.query import Read, Reply
 from catalog.values.commands import (
     Batch,
     DeleteKey,
@@ -25,7 +28,6 @@ from catalog.values.commands import (
     RegisterNode,
     SetNodeHealth,
 )
-from catalog.values.model import CheckState, Node, Role, Status
 
 JOIN = Batch((RegisterNode(Node("n", "10.0.0.1")), SetNodeHealth("n", Status.PASSING, "")))
 

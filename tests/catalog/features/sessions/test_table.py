@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from catalog.features.sessions.table import SessionTable
-from catalog.values.model import Session
+from catalog.features.sessions.values import Session
 
 
 @pytest.fixture

@@ -11,10 +11,11 @@ import rumor
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
+from catalog.features.services.checks import HttpCheck, TtlCheck
+from catalog.features.services.values import Service
 from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import Settings, load_settings, parse_settings
 from catalog.interfaces.dns.settings import DnsSettings
-from catalog.values.model import HttpCheck, Service, TtlCheck
 
 TEXT = """
 name = "s1"

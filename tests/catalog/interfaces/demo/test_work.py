@@ -12,13 +12,13 @@ import pytest
 import trio
 import trio.testing
 
+from catalog.features.services.values import Instance, Node, Service
 from catalog.interfaces.demo.consumer import Consumer, post, texts
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.load import Ledger, value_of
 from catalog.interfaces.demo.provider import BODY_BYTES_MAX, WordServer, count_words
 from catalog.interfaces.demo.run import verdict
 from catalog.interfaces.demo.scene import ConsumerReport, Scene, Summary
-from catalog.values.model import Instance, Node, Service
 
 
 @pytest.fixture

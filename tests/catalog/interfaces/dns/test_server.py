@@ -19,11 +19,12 @@ from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.values import Node, Service, Weights
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.requests.writes import Write
 from catalog.values.commands import RegisterNode, SetQuery
-from catalog.values.model import Node, Service, Status, TtlCheck, Weights
 from quorum import Config
 
 

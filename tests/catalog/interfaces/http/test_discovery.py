@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import trio
 
-from catalog.values.model import Service, ServiceAddress, Status, TtlCheck
+from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.values import Service, ServiceAddress
 
 STALE = {"stale": "", "wait": "120000ms"}
 QUERY_META = {

@@ -16,10 +16,10 @@ from catalog.features.services.checks import (
     TtlCheck,
     UdpCheck,
 )
+from catalog.features.services.values import Weights
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_of, check_state_of, node_of, service_of
-from catalog.values.model import Weights
 
 
 @pytest.mark.parametrize(

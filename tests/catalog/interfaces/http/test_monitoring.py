@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck
+from catalog.features.sessions.values import Session
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.monitoring import screen
 from catalog.requests.writes import Write
 from catalog.values.commands import Acquire, Batch, CreateSession, SetCheck
-from catalog.values.model import Session
 
 
 @pytest.fixture

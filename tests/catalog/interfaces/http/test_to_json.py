@@ -5,22 +5,21 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from catalog.features.services.checks import HttpCheck
-from catalog.interfaces.filters import ANY_KEY
-from catalog.interfaces.http import to_json
-from catalog.values.model import (
+from catalog.features.kv.values import KeyValue
+from catalog.features.services.checks import HttpCheck, Status
+from catalog.features.services.values import (
     CheckState,
     Instance,
-    KeyValue,
     Node,
     NodeCheck,
     NodeView,
     Service,
     ServiceAddress,
-    Session,
-    Status,
     Weights,
 )
+from catalog.features.sessions.values import Session
+from catalog.interfaces.filters import ANY_KEY
+from catalog.interfaces.http import to_json
 
 NODE = Node(
     "n1",

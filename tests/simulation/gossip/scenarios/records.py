@@ -10,8 +10,9 @@ from collections.abc import Sequence
 from random import Random
 
 from catalog.features.gossip_services.view import Published
+from catalog.features.services.checks import TtlCheck
+from catalog.features.services.values import CheckState, Service
 from catalog.rpc.codec import dumps
-from catalog.values.model import CheckState, Service, TtlCheck
 from rumor.core import records as rules
 from rumor.core.events import PublishRequested
 from rumor.core.record_set import RecordSet, record_size

@@ -11,9 +11,9 @@ from attrs import define, field
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
+from catalog.features.sessions.values import Session
 from catalog.requests.writes import Write
 from catalog.values.commands import CreateSession, SetQuery
-from catalog.values.model import Session
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site

@@ -1,4 +1,4 @@
-"""The values of the catalog: nodes, services, checks, keys, and views of them. All are immutable.
+"""Nodes, services, the states of their checks, and views of them. All are immutable.
 
 Constructors refuse invalid arguments with an error that names the field. Values that were accepted
 before are read without validation, see `catalog.unchecked`.
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
-from math import dist, inf
 from sys import intern
 from typing import Any, TypeAlias
 
@@ -22,15 +21,8 @@ from catalog.cluster.requests import Role
 from catalog.features.services.checks import (
     GOSSIP_CHECK,
     KEPT_OUTPUT,
-    AliasCheck,
     Check,
-    GrpcCheck,
-    HttpCheck,
-    ScriptCheck,
     Status,
-    TcpCheck,
-    TtlCheck,
-    UdpCheck,
     worst,
 )
 from catalog.limits import (
@@ -38,57 +30,15 @@ from catalog.limits import (
     check_address,
     check_extensions,
     check_name,
-    check_number,
-    check_numbers,
     check_optional_name,
     check_port,
     check_service_id,
     check_tags,
     check_weight,
-    floats,
     mapping_field,
     sealed,
     strings,
 )
-from catalog.values.keys import Behaviour, FencingToken, KeyDelta, KeyValue, Session
-
-__all__ = [
-    "GOSSIP",
-    "GOSSIP_CHECK",
-    "KEPT_OUTPUT",
-    "RAFT",
-    "REPLICATIONS",
-    "AliasCheck",
-    "Behaviour",
-    "Change",
-    "ChangeKind",
-    "Check",
-    "CheckState",
-    "Coordinate",
-    "Delta",
-    "FencingToken",
-    "GrpcCheck",
-    "HttpCheck",
-    "Instance",
-    "KeyDelta",
-    "KeyValue",
-    "Node",
-    "NodeCheck",
-    "NodeView",
-    "Role",
-    "ScriptCheck",
-    "Service",
-    "ServiceAddress",
-    "Session",
-    "Status",
-    "TcpCheck",
-    "TtlCheck",
-    "UdpCheck",
-    "Update",
-    "View",
-    "Weights",
-    "worst",
-]
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
@@ -383,25 +333,10 @@ Update: TypeAlias = View | Delta
 
 
 @frozen
-class Coordinate:
-    """The network coordinate of a node (Vivaldi), which predicts round trip times; in seconds."""
+class Answer(View):
+    """The instances of a service, with the age of this information."""
 
-    node: str = field(validator=check_name)
-    vector: tuple[float, ...] = field(converter=floats, validator=check_numbers)
-    error: float = field(default=1.5, validator=check_number)
-    adjustment: float = field(default=0.0, validator=check_number)
-    height: float = field(default=1e-5, validator=check_number)
-    segment: str = field(default="", validator=check_optional_name)
-
-    def distance(self, other: Coordinate) -> float:
-        """Estimate the round-trip time between two nodes in seconds.
-
-        `inf` if their coordinates cannot be compared: they have different segments or dimensions.
-        """
-        if self.node == other.node:
-            return 0.0
-        if self.segment != other.segment or len(self.vector) != len(other.vector):
-            return inf
-        raw = dist(self.vector, other.vector) + self.height + other.height
-        adjusted = raw + self.adjustment + other.adjustment
-        return adjusted if adjusted > 0 else raw
+    age: float = 0.0
+    """Seconds since the server's replica was last known to be current; 0: it is current."""
+    cached: bool = False
+    """True if the agent answered from its cache."""

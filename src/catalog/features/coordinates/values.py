@@ -1,0 +1,40 @@
+"""The network coordinate of a node."""
+
+from __future__ import annotations
+
+from math import dist, inf
+
+from attrs import field, frozen
+
+from catalog.limits import (
+    check_name,
+    check_number,
+    check_numbers,
+    check_optional_name,
+    floats,
+)
+
+
+@frozen
+class Coordinate:
+    """The network coordinate of a node (Vivaldi), which predicts round trip times; in seconds."""
+
+    node: str = field(validator=check_name)
+    vector: tuple[float, ...] = field(converter=floats, validator=check_numbers)
+    error: float = field(default=1.5, validator=check_number)
+    adjustment: float = field(default=0.0, validator=check_number)
+    height: float = field(default=1e-5, validator=check_number)
+    segment: str = field(default="", validator=check_optional_name)
+
+    def distance(self, other: Coordinate) -> float:
+        """Estimate the round-trip time between two nodes in seconds.
+
+        `inf` if their coordinates cannot be compared: they have different segments or dimensions.
+        """
+        if self.node == other.node:
+            return 0.0
+        if self.segment != other.segment or len(self.vector) != len(other.vector):
+            return inf
+        raw = dist(self.vector, other.vector) + self.height + other.height
+        adjusted = raw + self.adjustment + other.adjustment
+        return adjusted if adjusted > 0 else raw

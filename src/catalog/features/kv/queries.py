@@ -1,0 +1,47 @@
+"""The queries about keys."""
+
+from __future__ import annotations
+
+from attrs import field, frozen
+
+from catalog.features.kv.values import KeyValue
+from catalog.limits import (
+    check_key,
+    check_text,
+)
+from catalog.rpc.needs import FILTERED, READ, filtered, need
+from catalog.rpc.request import request
+from catalog.store.query import Read
+
+
+@request(needs=need("key", READ, "key"))
+@frozen
+class Get(Read[KeyValue | None]):
+    """Return a key with its value."""
+
+    key: str = field(validator=check_key)
+
+
+@request(needs=filtered("key"))
+@frozen
+class Keys(Read[tuple[str, ...]]):
+    """Return the keys that start with a prefix."""
+
+    prefix: str = field(default="", validator=check_text)
+    separator: str = field(default="", kw_only=True, validator=check_text)
+    """Return each key only up to the first separator after the prefix, without duplicates."""
+
+    def rolled_up(self, keys: tuple[str, ...]) -> tuple[str, ...]:
+        """Apply `separator` to keys under the prefix."""
+        if not self.separator:
+            return keys
+        parts = (key.removeprefix(self.prefix).partition(self.separator) for key in keys)
+        return tuple(dict.fromkeys(self.prefix + name + separator for name, separator, _ in parts))
+
+
+@request(needs=FILTERED)
+@frozen
+class Items(Read[tuple[KeyValue, ...]]):
+    """Return the keys that start with a prefix, with their values."""
+
+    prefix: str = field(default="", validator=check_text)

@@ -1,0 +1,72 @@
+"""Queries: the requests that read the store. Servers answer them from their replicas.
+
+Each read has the same options (`Read`): how current the result must be, and whether to wait for a
+change. Each result has the same form (`Reply`): the value, the index to wait after, and its age.
+"""
+
+from __future__ import annotations
+
+import enum
+from typing import Final, Generic
+
+from attrs import field, frozen
+from attrs.validators import in_, instance_of
+
+from catalog.features.services.values import (
+    REPLICATIONS,
+)
+from catalog.limits import (
+    check_index,
+    check_interval,
+    seconds,
+)
+from catalog.rpc.request import Blocking, Request, T_co
+
+WAIT_SECONDS_MAX: Final = 600.0
+"""The longest time for which a request may wait for a change, as in Consul."""
+
+
+class Consistency(enum.Enum):
+    """The consistency mode of a read."""
+
+    DEFAULT = "default"
+    """Linearizable: the result contains every write that was acknowledged before the request was
+    sent. This is also what Consul calls `consistent`."""
+    STALE = "stale"
+    """Any server answers at once; its replica may be behind, and the result says by how much."""
+
+
+@frozen
+class Reply(Generic[T_co]):
+    """The result of a read."""
+
+    value: T_co
+    index: int
+    """Send the read again with `after=index` to wait for a change. It never decreases."""
+    age: float = 0.0
+    """See `Answer.age`."""
+    known_leader: bool = True
+    """True if the server knew a leader."""
+    cached: bool = False
+    """See `Answer.cached`."""
+    filtered: bool = False
+    """True if the caller's token may not read the whole result."""
+
+
+@frozen
+class Read(Blocking, Request[Reply[T_co]]):
+    """The options of all reads."""
+
+    consistency: Consistency = field(
+        default=Consistency.DEFAULT, kw_only=True, validator=instance_of(Consistency)
+    )
+    max_stale: float | None = field(default=None, kw_only=True, converter=seconds)
+    """The longest age (seconds) of a stale result; an older replica answers as for `DEFAULT`."""
+    after: int | None = field(default=None, kw_only=True, validator=check_index)
+    """Wait until the index of the result is above this one; `None`: do not wait."""
+    wait: float = field(
+        default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
+    )
+    """Wait no longer than this (seconds); then the result is the state as it is."""
+    replication: str = field(default="", kw_only=True, validator=in_(("", *REPLICATIONS)))
+    """Read only the instances with this `Service.replication`; empty: those of both kinds."""
