@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from catalog.features.acl import visible
-from catalog.features.acl.authorizer import Authorizer
 from catalog.features.acl.permissions import Permissions
 from catalog.features.kv.values import KeyValue
 from catalog.rpc import serving
+from catalog.watch.requests import FollowedNews
 from tests.sabotage.rows import Named, broken
 
 MODEL = Named(
@@ -21,7 +20,7 @@ REVOKED = (
 @broken(MODEL)
 def keys_not_filtered(patch):
     """A list contains keys that the token may not read."""
-    patch.delitem(visible.RULES, KeyValue)
+    patch.delattr(KeyValue, "visible_to")
 
 
 @broken(
@@ -37,7 +36,7 @@ def prefix_decided_like_a_name(patch):
 @broken(Named(REVOKED))
 def subscription_not_checked(patch):
     """A subscription gets its results whatever the token permits by then."""
-    patch.setattr(Authorizer, "_permitted_news", lambda _self, found, *_: found)
+    patch.delattr(FollowedNews, "visible_to")
 
 
 @broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))

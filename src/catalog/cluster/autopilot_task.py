@@ -63,7 +63,7 @@ class Autopilot:
 
     _replica: Replica
     _agents: KnownAgents
-    _founding: BootstrapState
+    _bootstrap: BootstrapState
     _rules: AutopilotConfig
     _datacenter: str
     _server: quorum.Server = Factory(lambda self: self._replica.server, takes_self=True)

@@ -10,7 +10,7 @@ from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog.limits import check_name
-from catalog.rpc.needs import FILTERED, OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
+from catalog.rpc.needs import FILTERED, OPEN, READ, WRITE, Caller, Need, need
 from catalog.rpc.request import Answerer, Request, request
 
 LEAVE_SECONDS_MAX: Final = 20.0
@@ -54,6 +54,10 @@ class Member:
     meta: Mapping[str, str] = field(factory=dict, hash=False)
     node_id: str = ""
     """The UUID of its node."""
+
+    def visible_to(self, caller: Caller) -> Member | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("node", self.name) else None
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)
@@ -110,7 +114,7 @@ class AgentDetails:
     member: Member
 
 
-@request(Answerer.AGENT, needs=on_agent(READ))
+@request(Answerer.AGENT, needs=need("agent", READ))
 @frozen
 class InspectAgent(Request[AgentDetails]):
     """Describe the agent. Interfaces also send it before they show its log or statistics."""
@@ -122,7 +126,7 @@ class InspectCluster(Request[AgentInfo]):
     """`Info` for operators. Interfaces send it before they describe machines, Raft or usage."""
 
 
-@request(Answerer.AGENT, repeatable=False, needs=on_agent(WRITE))
+@request(Answerer.AGENT, repeatable=False, needs=need("agent", WRITE))
 @frozen
 class Leave(Request[None]):
     """Make the agent leave the cluster and then stop; see `Agent.leave`.
@@ -148,7 +152,7 @@ class ForceLeave(Request[None]):
     name: str = field(validator=check_name)
 
 
-@request(Answerer.AGENT, needs=on_agent(WRITE))
+@request(Answerer.AGENT, needs=need("agent", WRITE))
 @frozen
 class JoinGossip(Request[int]):
     """Join the agents at these addresses; the result is the number of agents that answered."""
@@ -156,13 +160,13 @@ class JoinGossip(Request[int]):
     addresses: tuple[str, ...]
 
 
-@request(Answerer.AGENT, needs=on_agent(WRITE))
+@request(Answerer.AGENT, needs=need("agent", WRITE))
 @frozen
 class Reload(Request[tuple[str, ...]]):
     """Read the configuration file again; the result lists what changed, one line for each."""
 
 
-@request(Answerer.AGENT, needs=on_agent(READ))
+@request(Answerer.AGENT, needs=need("agent", READ))
 @frozen
 class Metrics(Request[str]):
     """Return the agent's metrics in Prometheus' text format."""
@@ -196,11 +200,11 @@ class KeysReport:
     """Agents that are alive and did not answer."""
 
 
-def _needs_of_keys(request: ChangeKeyring, _facts: Facts) -> tuple[Need, ...]:
+def _needs_of_keys(request: ChangeKeyring, _node: object) -> tuple[Need, ...]:
     return (Need("keyring", READ if request.action is KeyAction.LIST else WRITE),)
 
 
-@request(Answerer.AGENT, any_datacenter=True, needs=Needs(_needs_of_keys))
+@request(Answerer.AGENT, any_datacenter=True, needs=_needs_of_keys)
 @frozen
 class ChangeKeyring(Request[KeysReport]):
     """Change the gossip encryption keys of all agents, and report which agent has which key.

@@ -1,37 +1,58 @@
-"""Required permissions. Each request type declares its own in `catalog.requests`.
+"""Permissions as plain values: what a request needs, and what its caller may see.
+
+The kernel and the features only declare these. The feature `catalog.features.acl` decides.
 
     @request(needs=need("key", READ, "key"))    # read access to the key that the field `key` names
     @request(needs=FILTERED)                    # the result has only what the caller may read
     @request(needs=OPEN)                        # anyone may send it
-
-`catalog.features.acl.commands` has the permissions for the commands in `Write`.
+    @request()                                  # write access to the feature that declares it
 """
 
 from __future__ import annotations
 
+import enum
 import json
 from collections.abc import Callable, Iterable
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, TypeAlias, TypeVar
 
 from attrs import frozen
 
-from catalog.features.acl.rules import Access
+from catalog.errors import PermissionDenied
 
-if TYPE_CHECKING:
-    from catalog.features.queries.values import PreparedQuery
-    from catalog.features.services.values import Node
+T = TypeVar("T")
 
+
+class Access(enum.Enum):
+    """A level of access. Each level includes the ones before it, except `DENY`."""
+
+    DENY = "deny"
+    READ = "read"
+    LIST = "list"
+    """For keys only: read a key, and list the keys under a prefix."""
+    WRITE = "write"
+
+    def includes(self, wanted: Access) -> bool:
+        """Return True if this level is enough for the wanted one."""
+        return self is not Access.DENY and _LEVELS[self] >= _LEVELS[wanted]
+
+
+_LEVELS: Final = {one: level for level, one in enumerate(Access)}
 READ: Final = Access.READ
 WRITE: Final = Access.WRITE
 
 
 @frozen
 class Need:
-    """One permission."""
+    """One permission, such as `Need("key", READ, "app/port")` or `Need("gpus", WRITE, "w1")`.
+
+    A resource is one of Consul's, such as `node`, `key` or `operator`, or the name of a feature.
+    Policies grant the second kind by `feature "gpus" { policy = "write" }`, or for one name by
+    `feature "gpus/w1"`. Without a name, `agent` means the agent that executes the request, and
+    `feature` means the feature that declares the request or command.
+    """
 
     resource: str
-    """See `catalog.features.acl.rules.Rule`."""
     access: Access
     name: str = ""
     below: bool = False
@@ -45,63 +66,66 @@ class Need:
         return f"'{self.resource}:{self.access.value}'{about}"
 
 
-class Facts(Protocol):
-    """Resolves the IDs in a request. Each method returns `None` for an unknown ID."""
-
-    @property
-    def node(self) -> str:
-        """The name of the agent's own node."""
-
-    def service(self, node: str, service_id: str) -> str | None:
-        """Return the name of the service with this ID."""
-
-    def check(self, node: str, check_id: str) -> str | None:
-        """Return the name of the service that a check belongs to; empty: it is the node's."""
-
-    def session(self, session_id: str) -> str | None:
-        """Return the node of a session."""
-
-    def query(self, query_id: str) -> PreparedQuery | None:
-        """Return a prepared query."""
-
-    def describe(self, node: str) -> Node | None:
-        """Return a node of the catalog."""
-
-
-@frozen
-class Needs:
-    """The permissions for one type of request."""
-
-    find: Callable[[Any, Facts], Iterable[Need]]
-    """Returns them for one request."""
-    names: str = ""
-    """The resource whose names the result lists as texts."""
+Needs: TypeAlias = Callable[[Any, Any], Iterable[Need]]
+"""Takes a request and the node that executes it, and returns the permissions for the request."""
 
 
 def need(resource: str, access: Access, field: str = "", *, below: bool = False) -> Needs:
     """Return the need for one permission, about the name in a field of the request."""
     if not field:
         always = (Need(resource, access),)
-        return Needs(lambda _request, _facts: always)
+        return lambda _request, _node: always
     name = attrgetter(field)
-    return Needs(lambda request, _facts: (Need(resource, access, name(request), below),))
+    return lambda request, _node: (Need(resource, access, name(request), below),)
 
 
-def on_agent(access: Access) -> Needs:
-    """Return the need for access to the agent that executes the request."""
-    return Needs(lambda _request, facts: (Need("agent", access, facts.node),))
-
-
-def filtered(names: str) -> Needs:
-    """Return `FILTERED` for a result that lists names of a resource as texts."""
-    return Needs(_nothing, names)
-
-
-def _nothing(_request: Any, _facts: Facts) -> Iterable[Need]:
-    return ()
-
-
-OPEN: Final = Needs(_nothing)
+OPEN: Final[Needs] = lambda _request, _node: ()
 """Anyone may send the request, even with an unknown token."""
-FILTERED: Final = filtered("")
-"""The token must exist; `catalog.features.acl.visible` removes what it may not read."""
+FILTERED: Final[Needs] = lambda _request, _node: ()
+"""The token must exist, and the result has only what it may read; see `Caller.visible`."""
+WRITE_FEATURE: Final = need("feature", WRITE)
+"""The default: a request that declares nothing is not open to everyone."""
+
+
+class Caller:
+    """The sender of a request, as `Request.caller`. This base class may do everything."""
+
+    agent = ""
+    """The name of the agent that executes the request."""
+    accessor = ""
+    """The accessor ID of the caller's token."""
+
+    @property
+    def filtered(self) -> bool:
+        """True if something was hidden from the caller, and the caller may know that."""
+        return False
+
+    def may(self, need: Need) -> bool:  # noqa: ARG002
+        """Return whether the caller has a permission."""
+        return True
+
+    def may_read(self, resource: str, name: str = "") -> bool:  # noqa: ARG002
+        """Return whether a result may contain a name. If not, it counts as `filtered`."""
+        return True
+
+    def reads_all(self, *resources: str) -> bool:  # noqa: ARG002
+        """Return true if no name of these resources is hidden, so that no list needs a filter."""
+        return True
+
+    def denial(self, subject: object, needs: Iterable[Need]) -> PermissionDenied | None:  # noqa: ARG002
+        """Decide about a part of the request, and write that to the audit log; `None`: allowed."""
+        return None
+
+    def visible(self, value: T) -> T | None:
+        """Return a value without the parts that the caller may not read; `None` if it is hidden.
+
+        A value has its rule in a method `visible_to(caller)`, whatever request returns it. Tuples,
+        lists and dicts lose their hidden values. All other values stay as they are.
+        """
+        return value
+
+
+HIDDEN: Final = "<hidden>"
+"""Stands for a secret that the reader may not see; no token can have it as its secret."""
+UNRESTRICTED: Final = Caller()
+"""The caller of all requests if there is no access control, and of a server's own work."""

@@ -17,15 +17,16 @@ The method that answers the request is marked with `@answers(RemovePeer)`.
 from __future__ import annotations
 
 import enum
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from types import NoneType
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeVar, get_args, get_origin
 
 from attrs import field, frozen
 
+from catalog.errors import PermissionDenied
 from catalog.limits import check_optional_name
-from catalog.rpc.needs import OPEN, Needs
+from catalog.rpc.needs import UNRESTRICTED, WRITE_FEATURE, Caller, Need, Needs
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -60,7 +61,7 @@ class Request(Generic[T_co]):
     """True if the request can be sent again after a connection was lost: doing it twice has the
     same effect as doing it once."""
 
-    NEEDS: ClassVar[Needs] = OPEN
+    NEEDS: ClassVar[Needs] = WRITE_FEATURE
     """The permissions that the sender's token needs; see `catalog.rpc.needs`."""
 
     datacenter: str = field(default="", kw_only=True, validator=check_optional_name)
@@ -73,10 +74,26 @@ class Request(Generic[T_co]):
     forwarded_for: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
     """For the audit log: each agent that has one appends its caller's address, after a space."""
 
+    caller: Caller = field(default=UNRESTRICTED, init=False, eq=False, repr=False)
+    """The permissions of the sender, for handlers that filter before they count or cut a result.
+    It is never encoded: access control sets it where the request is executed."""
+
     @property
     def patience(self) -> float:
         """Seconds for which the request may wait for a change before it is answered."""
         return 0.0
+
+    def parts(self, node: Any) -> Sequence[tuple[object, Sequence[Need]]]:
+        """Return the parts about which access control decides, each with its permissions."""
+        return ((self, tuple(type(self).NEEDS(self, node))),)
+
+    async def answer_denied(
+        self,
+        denials: Sequence[PermissionDenied | None],
+        handler: Handler,  # noqa: ARG002
+    ) -> T_co:
+        """Raise the first denial of the `parts`. A subclass may carry out the permitted ones."""
+        raise next(one for one in denials if one is not None)
 
 
 class Blocking:
@@ -129,7 +146,7 @@ REQUESTS: Final[dict[str, type[Request[Any]]]] = {}
 def request(
     answerer: Answerer = Answerer.SERVER,
     *,
-    needs: Needs,
+    needs: Needs = WRITE_FEATURE,
     any_datacenter: bool | None = None,
     repeatable: bool = True,
 ) -> Callable[[C], C]:
@@ -137,8 +154,7 @@ def request(
 
     Args:
         answerer: the agents that can answer it.
-        needs: see `Request.NEEDS`. There is no default: a request without a declared permission
-            cannot be added.
+        needs: see `Request.NEEDS`. By default, write access to the feature that declares it.
         any_datacenter: see `Request.ANY_DATACENTER`; by default true unless only the receiving
             agent can answer.
         repeatable: see `Request.REPEATABLE`.

@@ -72,7 +72,7 @@ def _services(tables: Tables, read: Services) -> Found:
     if read.node_meta:
         index = max(index, tables.services.nodes_index)
         topics.append(("nodes", ""))
-    return tables.services.tags(read.node_meta), index, tuple(topics)
+    return read.permitted(tables.services.tags(read.node_meta)), index, tuple(topics)
 
 
 def _nodes(tables: Tables, read: Nodes) -> Found:
@@ -107,8 +107,8 @@ def _get(tables: Tables, read: Get) -> Found:
 
 
 def _keys(tables: Tables, read: Keys) -> Found:
-    keys = read.rolled_up(tables.keys.keys(read.prefix))
-    return keys, *_prefix(tables, read.prefix, empty=not keys)
+    keys = tables.keys.keys(read.prefix)
+    return read.rolled_up(keys), *_prefix(tables, read.prefix, empty=not keys)
 
 
 def _prefix(tables: Tables, prefix: str, *, empty: bool) -> tuple[int, tuple[Topic, ...]]:
@@ -138,8 +138,14 @@ def _session(tables: Tables, read: GetSession) -> Found:
     return session, tables.sessions.session_index(read.session), (("session", read.session),)
 
 
-def _queries(tables: Tables, _read: Queries) -> Found:
-    return tables.queries.queries(), tables.queries.index, (("queries", ""),)
+def _queries(tables: Tables, read: Queries) -> Found:
+    """Hide queries without a name from lists: knowing their ID is a permission."""
+    found = tuple(
+        one
+        for one in tables.queries.queries()
+        if one.name or one.is_template or read.caller.may_read("acl")
+    )
+    return found, tables.queries.index, (("queries", ""),)
 
 
 def _query(tables: Tables, read: GetQuery) -> Found:

@@ -20,7 +20,9 @@ from catalog.limits import (
     check_interval,
     seconds,
 )
+from catalog.rpc.needs import Caller
 from catalog.rpc.request import Blocking, Request, T_co
+from catalog.unchecked import replaced
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""
@@ -51,6 +53,13 @@ class Reply(Generic[T_co]):
     """See `Answer.cached`."""
     filtered: bool = False
     """True if the caller's token may not read the whole result."""
+
+    def visible_to(self, caller: Caller) -> Reply[T_co]:
+        """See `Caller.visible`."""
+        value = caller.visible(self.value)
+        if value is self.value and not caller.filtered:
+            return self
+        return replaced(self, value=value, filtered=self.filtered or caller.filtered)
 
 
 @frozen

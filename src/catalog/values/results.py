@@ -9,6 +9,8 @@ from attrs import frozen
 
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, NodeCheck, NodeView
+from catalog.rpc.needs import Caller
+from catalog.unchecked import replaced
 
 
 class Refusal(enum.Enum):
@@ -73,3 +75,9 @@ class Applied:
     def ok(self) -> bool:
         """True if the command was carried out, or needed no change."""
         return self.refusal is None
+
+    def visible_to(self, caller: Caller) -> Applied:
+        """See `Caller.visible`."""
+        if not self.values and not self.parts:
+            return self
+        return replaced(self, values=caller.visible(self.values), parts=caller.visible(self.parts))

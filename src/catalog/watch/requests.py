@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Any
 
 from attrs import field, frozen
 
@@ -18,8 +19,9 @@ from catalog.limits import (
     check_text,
     seconds,
 )
-from catalog.rpc.needs import FILTERED, READ, Facts, Need, Needs, need
+from catalog.rpc.needs import FILTERED, READ, Caller, Need, need
 from catalog.rpc.request import Blocking, Push, Request, Streaming, request
+from catalog.unchecked import replaced
 
 
 @frozen
@@ -63,12 +65,12 @@ class KeyNews:
         return len(update.changed) + len(update.deleted) + update.whole
 
 
-def _needs_of_follow(request: Follow, _facts: Facts) -> tuple[Need, ...]:
+def _needs_of_follow(request: Follow, _node: object) -> tuple[Need, ...]:
     """Return the needs of a subscription; a copy with gaps for some nodes could not be updated."""
     return Need("service", READ, request.name), Need("node", READ, "", below=True)
 
 
-@request(needs=Needs(_needs_of_follow))
+@request(needs=_needs_of_follow)
 @frozen
 class Follow(Blocking, Request[News]):
     """Wait for changes of a service, and return them."""
@@ -112,6 +114,24 @@ class FollowedNews:
     """The subscriptions that the token does not permit, with the reasons. The others continue."""
     session: str = ""
     """The ID for all further requests; only the last result of the first poll has it."""
+
+    def visible_to(self, caller: Caller) -> FollowedNews:
+        """Decide about each result: a server keeps subscriptions for longer than one request."""
+        follows: list[tuple[int, Request[Any]]] = [
+            *((number, Follow(news.update.name, None)) for number, news in self.services),
+            *((number, FollowKeys(news.update.prefix, None)) for number, news in self.prefixes),
+        ]
+        denied = {
+            number: str(error)
+            for number, one in follows
+            if (error := caller.denial(one, type(one).NEEDS(one, None)))
+        }
+        return replaced(
+            self,
+            services=tuple(one for one in self.services if one[0] not in denied),
+            prefixes=tuple(one for one in self.prefixes if one[0] not in denied),
+            denied=tuple(denied.items()),
+        )
 
 
 @request(needs=FILTERED)

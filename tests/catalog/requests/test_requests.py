@@ -115,7 +115,8 @@ from catalog.features.sessions.values import Session
 from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
 from catalog.rpc.codec import dumps, loads
-from catalog.rpc.request import request
+from catalog.rpc.needs import WRITE, Need
+from catalog.rpc.request import Request
 from catalog.store.query import Consistency, Reply
 from catalog.values.commands import PutKey
 from catalog.values.results import Applied, Refusal
@@ -285,10 +286,9 @@ def test_a_blocking_query_for_a_local_service_gets_its_full_wait():
     assert 0.0 == LocalService("web", wait=60.0).patience
 
 
-def test_a_request_type_without_declared_permissions_cannot_be_added():
-    """The module that forgets them cannot even be imported."""
-    with pytest.raises(TypeError, match="needs"):
-        request()  # type: ignore[call-arg]
+def test_a_request_that_declares_nothing_needs_write_access_to_its_feature():
+    """The default is closed."""
+    assert Request().parts(None) == ((Request(), (Need("feature", WRITE),)),)
 
 
 def test_a_request_without_a_token_is_encoded_as_before_there_were_tokens():

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from catalog.config.access import AccessConfig
 from catalog.errors import StartError
-from catalog.features.acl.resolver import Caller
+from catalog.features.acl.resolver import Holder
 from catalog.rpc.needs import Need
 from catalog.rpc.request import Request
 
@@ -42,7 +42,7 @@ class Audit:
     def write(
         self,
         request: Request[Any],
-        caller: Caller | None,
+        caller: Holder | None,
         needs: Sequence[Need],
         decision: str,
         command: object = None,
@@ -59,7 +59,8 @@ class Audit:
         """
         if self._queue is None:
             return
-        subject = command or getattr(request, "command", request)
+        subject = command or request
+        subject = getattr(subject, "command", subject)
         line = {
             "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
             "from": request.forwarded_for.split(),

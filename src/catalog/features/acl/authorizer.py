@@ -4,16 +4,18 @@ Each request is checked by the agent that executes it. `protected` wraps the met
 requests; without access control nothing is wrapped. The steps are always the same:
 
 1. Find the caller by the token in the request.
-2. Compare the permissions that the request declares with the caller's (`Permissions.missing`).
+2. Compare the permissions that each part of the request declares with the caller's.
 3. Answer the request. If it waits for a change and the token ends meanwhile, it fails at once.
-4. If it is a read and the caller's permissions have changed since step 1, repeat step 2.
+4. If it is a read, repeat steps 1 and 2: the state and the permissions may have changed.
 5. Remove from the result what the caller may not read.
+
+The authorizer knows no single request, command or result; see `catalog.rpc.needs`.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from functools import partial
 from hmac import compare_digest
 from typing import Any, Final
@@ -24,23 +26,17 @@ import quorum
 from catalog.errors import PermissionDenied, TokenNotFound
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import Audit
-from catalog.features.acl.commands import needs_of_steps
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import AgentToken
-from catalog.features.acl.resolver import NOT_FOUND, Caller, Resolver
-from catalog.features.acl.rules import Access, Rule
+from catalog.features.acl.resolver import NOT_FOUND, Holder, Resolver
+from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
-from catalog.features.acl.visible import Filter
-from catalog.features.kv.queries import Keys
 from catalog.features.queries.requests import ExecuteQuery
-from catalog.requests.writes import Write
-from catalog.rpc.needs import OPEN, READ, WRITE, Facts, Need
-from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request
+from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.rpc.needs import OPEN, READ, WRITE, Access, Caller, Need
+from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
 from catalog.store.query import Consistency
 from catalog.unchecked import replaced
-from catalog.values.commands import Batch, Transaction
-from catalog.values.results import Applied, Refusal
-from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany
 
 log = logging.getLogger("catalog")
 
@@ -67,11 +63,14 @@ class Authorizer:
     ) -> None:
         self.resolver = resolver
         """A server replaces it once it has a replica."""
-        self._audit = audit
+        self.node = node
+        self.audit = audit
+        self.features: Mapping[type, str] = {}
+        """The name of the feature that declares each request and command."""
         self.report_only = report_only
         self._tokens = tokens
         rules = Rule("agent", WRITE, node), Rule("node", READ, prefix=True)
-        self._recovery = Caller(
+        self._recovery = Holder(
             replaced(ANONYMOUS, accessor="agent-recovery"),
             Permissions([("agent recovery", rules)], Access.DENY),
         )
@@ -81,7 +80,7 @@ class Authorizer:
     def protected(
         self,
         handlers: Mapping[type[Request[Any]], Handler],
-        facts: Facts,
+        facts: Any,
         server: quorum.Server | None = None,
     ) -> Mapping[type[Request[Any]], Handler]:
         """Return handlers that only answer what the caller may ask for.
@@ -97,54 +96,62 @@ class Authorizer:
             for kind, handler in handlers.items()
         }
 
-    def protect(self, handler: Handler, facts: Facts) -> Handler:
+    def protect(self, handler: Handler, facts: Any) -> Handler:
         """Return a protected handler for reads that this agent answers in place of a server."""
         return partial(self._answer, handler, facts, None)
 
     async def _answer(
-        self, handler: Handler, facts: Facts, server: quorum.Server | None, request: Request[Any]
+        self, handler: Handler, facts: Any, server: quorum.Server | None, request: Request[Any]
     ) -> Any:
         if server is not None and not server.is_leader and _needs_leader(request):
             raise quorum.NotLeader(server.leader)  # only the leader decides, and only once
-        caller = await self._caller(request)
-        if caller.permissions.missing(request.NEEDS.find(request, facts)) is not None:
-            caller = await self._caller(request, fresh=True)  # it may just have been granted
-        elif not self._audit.enabled:
-            return await self._execute(handler, facts, request, caller)
-        if isinstance(request, Write) and isinstance(request.command, Batch | Transaction):
-            return await self._write(handler, facts, request, caller)
-        self._check(request, facts, caller)
-        return await self._execute(handler, facts, request, caller)
+        caller = CheckedCaller(self, request, await self._holder(request))
+        parts = request.parts(facts)
+        if caller.lacks(parts):  # the permission may just have been granted
+            caller.holder = await self._holder(request, fresh=True)
+            parts = request.parts(facts)
+        denials = [caller.denial(*part) for part in parts]
+        asked = replaced(request, caller=caller)
+        if any(denials):
+            return await asked.answer_denied(
+                denials, partial(self._execute, handler, facts, caller)
+            )
+        return await self._execute(handler, facts, caller, asked)
 
     async def _execute(
-        self, handler: Handler, facts: Facts, request: Request[Any], caller: Caller
+        self, handler: Handler, facts: Any, caller: CheckedCaller, request: Request[Any]
     ) -> Any:
         """Answer a permitted request, without the parts that the caller may not read."""
-        # The names of folders must come from the keys that remain after filtering.
-        asked = replaced(request, separator="") if isinstance(request, Keys) else request
-        if isinstance(request, FollowMany) and request.push is not None:
-            asked = replaced(request, push=partial(self._push, facts, request))
+        if isinstance(request, Streaming) and request.push is not None:
+            request = replaced(request, push=partial(self._push, caller, request.push))
         waits = bool(request.patience and request.REPEATABLE)
-        result = await (self._wait(handler, asked) if waits else handler(asked))
+        result = await (self._wait(handler, request) if waits else handler(request))
         if waits or request.ANSWERER is Answerer.SERVER:
-            before, caller = caller, await self._caller(request)
-            if caller is not before:
-                self._check(request, facts, caller)
-        if isinstance(request, FollowMany):
-            return self._permitted_news(result, facts, request, caller)
+            before, caller.holder = caller.holder, await self._holder(request)
+            if caller.lacks(parts := request.parts(facts)):
+                for part in parts:
+                    if error := caller.denial(*part):
+                        raise error
+            if caller.holder is not before and caller.asked and not isinstance(request, Streaming):
+                caller.hidden = None  # the handler has filtered by the earlier permissions
+                result = await handler(replaced(request, wait=INTERVAL_SECONDS_MIN))
         if isinstance(request, ExecuteQuery) and result.value and result.value.query.token:
-            caller = await self.resolver.find(result.value.query.token)
-        seen = Filter(caller, facts.node, request, self.report_only)
-        shown = seen.apply(result)
-        if seen.hidden and self.report_only:
-            self._report(request, str(_denied(seen.hidden, caller)))
+            caller.holder = await self.resolver.find(result.value.query.token)
+        shown = caller.visible(result)
+        if caller.hidden and self.report_only:
+            self.report(request, str(_denied(caller.hidden, caller.holder)))
         return shown
+
+    async def _push(self, caller: CheckedCaller, push: Push, partial_result: object) -> None:
+        """Pass on what the caller may read of a partial result, by its present permissions."""
+        caller.holder = await self._holder(caller.request)
+        await push(caller.visible(partial_result))
 
     async def permissions(self, request: Request[Any]) -> Permissions:
         """Return the permissions of a request's sender."""
-        return (await self._caller(request)).permissions
+        return (await self._holder(request)).permissions
 
-    async def _caller(self, request: Request[Any], *, fresh: bool = False) -> Caller:
+    async def _holder(self, request: Request[Any], *, fresh: bool = False) -> Holder:
         secret = request.acl_token or ANONYMOUS.secret
         recovery = self._tokens.get(AgentToken.RECOVERY)
         if recovery and compare_digest(secret.encode(), recovery.encode()):
@@ -153,10 +160,10 @@ class Authorizer:
             return await self.resolver.find(secret, fresh=fresh)
         except TokenNotFound:
             decision = "reported" if self.report_only else "denied"
-            self._audit.write(request, None, (), decision)
+            self.audit.write(request, None, (), decision)
             if not self.report_only:
                 raise
-        self._report(request, "its token does not exist")
+        self.report(request, "its token does not exist")
         return await self.resolver.find(ANONYMOUS.secret)
 
     async def _wait(self, handler: Handler, request: Request[Any]) -> Any:
@@ -169,27 +176,8 @@ class Authorizer:
                 return await handler(request)
         raise TokenNotFound(NOT_FOUND)
 
-    def _check(self, request: Request[Any], facts: Facts, caller: Caller) -> None:
-        if error := self._error(request, tuple(request.NEEDS.find(request, facts)), caller):
-            raise error
-
-    def _error(
-        self, request: Request[Any], needs: Sequence[Need], caller: Caller, command: object = None
-    ) -> PermissionDenied | None:
-        """Record the decision about a request, or one of its commands; `None`: carry it out."""
-        need = caller.permissions.missing(needs)
-        if need is None:
-            self._audit.write(request, caller, needs, "allowed", command)
-            return None
-        error = _denied(need, caller)
-        enforced = not self.report_only or need.resource == "acl"
-        self._audit.write(request, caller, needs, "denied" if enforced else "reported", command)
-        if enforced:
-            return error
-        self._report(request, str(error))
-        return None
-
-    def _report(self, request: Request[Any], why: str) -> None:
+    def report(self, request: Request[Any], why: str) -> None:
+        """Log that a request would be denied, unless the same was logged a short while ago."""
         if trio.current_time() >= self._reported_until:
             self._reported, self._reported_until = set(), trio.current_time() + REPORT_SECONDS
         why = why.removeprefix("Permission denied: ").removesuffix(IMPLICIT)
@@ -199,59 +187,93 @@ class Authorizer:
             self._reported.add(line)
             log.warning("%s", line)
 
-    async def _write(
-        self, handler: Handler, facts: Facts, request: Write, caller: Caller
-    ) -> Applied:
-        """Carry out the permitted commands of a batch, or a transaction if all are permitted."""
-        command = request.command
-        assert isinstance(command, Batch | Transaction), "others have one part"
-        steps = command.commands if isinstance(command, Batch) else command.steps
-        errors = [
-            self._error(request, needs, caller, step)
-            for step, needs in zip(steps, needs_of_steps(steps, facts), strict=True)
-        ]
-        done = Applied(0)
-        if not any(errors):
-            whole: Applied = await self._execute(handler, facts, request, caller)
-            return whole
-        if isinstance(command, Batch) and not all(errors):
-            rest = [one for one, error in zip(command.commands, errors, strict=True) if not error]
-            permitted = replaced(request, entry=Write(Batch(rest)).entry)
-            done = await self._execute(handler, facts, permitted, caller)
-        answers = iter(done.parts)
-        parts = tuple(
-            next(answers, Applied(done.index))
-            if error is None
-            else Applied(done.index, Refusal.DENIED, str(error))
-            for error in errors
-        )
-        first = next(part for part in parts if not part.ok)
-        return Applied(done.index, first.refusal, first.detail, parts)
 
-    async def _push(self, facts: Facts, request: FollowMany, found: FollowedNews) -> None:
-        """Pass on what the caller may read of a partial result, by its present permissions."""
-        assert request.push is not None, "the caller accepts partial results"
-        await request.push(self._permitted_news(found, facts, request, await self._caller(request)))
+class CheckedCaller(Caller):
+    """The sender of one request, with the permissions of its token; see `Caller`."""
 
-    def _permitted_news(
-        self, found: FollowedNews, facts: Facts, request: FollowMany, caller: Caller
-    ) -> FollowedNews:
-        """Decide about each result: a server keeps subscriptions for longer than one request."""
-        follows: list[tuple[int, Request[Any]]] = [
-            *((number, Follow(news.update.name, None)) for number, news in found.services),
-            *((number, FollowKeys(news.update.prefix, None)) for number, news in found.prefixes),
-        ]
-        denied = {
-            number: str(error)
-            for number, one in follows
-            if (error := self._error(request, tuple(one.NEEDS.find(one, facts)), caller, one))
-        }
-        return replaced(
-            found,
-            services=tuple(one for one in found.services if one[0] not in denied),
-            prefixes=tuple(one for one in found.prefixes if one[0] not in denied),
-            denied=tuple(denied.items()),
-        )
+    def __init__(self, authorizer: Authorizer, request: Request[Any], holder: Holder) -> None:
+        self.agent = authorizer.node
+        self.accessor = holder.token.accessor
+        self.request = request
+        self.holder = holder
+        self.hidden: Need | None = None
+        """The first permission for lack of which something was hidden."""
+        self.asked = False
+        """True once a result may depend on the permissions."""
+        self._authorizer = authorizer
+
+    @property
+    def filtered(self) -> bool:
+        """Anonymous callers must not learn that there is more."""
+        told = not self._authorizer.report_only and self.accessor != ANONYMOUS.accessor
+        return told and self.hidden is not None
+
+    def may(self, need: Need) -> bool:
+        """See `Caller.may`."""
+        self.asked = True
+        needs = self._named(self.request, (need,))
+        return self.holder.permissions.missing(needs) is None or not self._enforces(need)
+
+    def may_read(self, resource: str, name: str = "") -> bool:
+        """See `Caller.may_read`."""
+        self.asked = True
+        shown = self.holder.permissions.allows(resource, READ, name)
+        if not shown and self.hidden is None:
+            self.hidden = Need(resource, READ, name)
+        return shown or self._authorizer.report_only
+
+    def reads_all(self, *resources: str) -> bool:
+        """See `Caller.reads_all`."""
+        self.asked = True
+        return all(map(self.holder.permissions.reads_all, resources))
+
+    def visible(self, value: Any) -> Any:
+        """See `Caller.visible`."""
+        kind = type(value)
+        if kind is tuple or kind is list:
+            shown = ((one, self.visible(one)) for one in value)
+            return kind(new for old, new in shown if new is not None or old is None)
+        if kind is dict:
+            named = ((name, one, self.visible(one)) for name, one in value.items())
+            return {name: new for name, old, new in named if new is not None or old is None}
+        rule = getattr(kind, "visible_to", None)
+        return value if rule is None else rule(value, self)
+
+    def lacks(self, parts: Iterable[tuple[object, Iterable[Need]]]) -> bool:
+        """Return true if a permission for any of these parts is missing."""
+        missing = self.holder.permissions.missing
+        return any(missing(self._named(*part)) for part in parts)
+
+    def denial(self, subject: object, needs: Iterable[Need]) -> PermissionDenied | None:
+        """See `Caller.denial`."""
+        authorizer, holder, needs = self._authorizer, self.holder, self._named(subject, needs)
+        need = holder.permissions.missing(needs)
+        if need is None:
+            authorizer.audit.write(self.request, holder, needs, "allowed", subject)
+            return None
+        # In report-only mode, a permission that is not enforced must not mask one that is.
+        enforced = holder.permissions.missing(filter(self._enforces, needs))
+        decision = "denied" if enforced else "reported"
+        authorizer.audit.write(self.request, holder, needs, decision, subject)
+        if enforced:
+            return _denied(enforced, holder)
+        authorizer.report(self.request, str(_denied(need, holder)))
+        return None
+
+    def _enforces(self, need: Need) -> bool:
+        return not self._authorizer.report_only or need.resource == "acl"
+
+    def _named(self, subject: object, needs: Iterable[Need]) -> list[Need]:
+        """Fill in the names that a `Need` may leave out."""
+        named = []
+        for need in needs:
+            if need.name or need.below or need.resource not in ("agent", "feature"):
+                named.append(need)
+            elif need.resource == "agent":
+                named.append(replaced(need, name=self.agent))
+            else:
+                named.append(replaced(need, name=self._authorizer.features.get(type(subject), "")))
+        return named
 
 
 def _needs_leader(request: Request[Any]) -> bool:
@@ -259,10 +281,10 @@ def _needs_leader(request: Request[Any]) -> bool:
     return request.ANSWERER is Answerer.LEADER and not stale
 
 
-def _denied(need: Need, caller: Caller) -> PermissionDenied:
+def _denied(need: Need, holder: Holder) -> PermissionDenied:
     """Return the error in Consul's words, by which clients recognise it."""
-    anonymous = caller.token.accessor == ANONYMOUS.accessor
-    who = "anonymous token" if anonymous else f"token with AccessorID '{caller.token.accessor}'"
+    anonymous = holder.token.accessor == ANONYMOUS.accessor
+    who = "anonymous token" if anonymous else f"token with AccessorID '{holder.token.accessor}'"
     return PermissionDenied(
         f"Permission denied: {who} lacks permission {need}{IMPLICIT if anonymous else ''}"
     )

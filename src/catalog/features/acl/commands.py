@@ -7,14 +7,12 @@ removed after its own token has ended.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import assert_never
+from typing import Any, assert_never
 
 from catalog.features.queries.values import PreparedQuery
-from catalog.rpc.needs import READ, WRITE, Facts, Need
+from catalog.rpc.needs import READ, WRITE, Need
 from catalog.values.commands import (
     Acquire,
-    Batch,
-    Command,
     CreateSession,
     DeleteKey,
     DeleteQuery,
@@ -35,21 +33,10 @@ from catalog.values.commands import (
     SetNodeHealth,
     SetQuery,
     Step,
-    Transaction,
 )
 
 
-def needs_of_command(command: Command, facts: Facts) -> Iterator[Need]:
-    """Yield the permissions for a command with all its parts."""
-    match command:
-        case Batch(parts) | Transaction(parts):
-            for needs in needs_of_steps(parts, facts):
-                yield from needs
-        case _:
-            yield from needs_of_step(command, facts)
-
-
-def needs_of_steps(steps: Iterable[Step], facts: Facts) -> Iterator[tuple[Need, ...]]:
+def needs_of_steps(steps: Iterable[Step], facts: Any) -> Iterator[tuple[Need, ...]]:
     """Yield the permissions for each step; it may refer to a service that an earlier one adds."""
     services: dict[tuple[str, str], str] = {}
     checks: dict[tuple[str, str], str] = {}
@@ -66,7 +53,7 @@ def needs_of_steps(steps: Iterable[Step], facts: Facts) -> Iterator[tuple[Need, 
         yield (Need("service", WRITE, name),) if name else tuple(needs_of_step(step, facts))
 
 
-def needs_of_step(operation: Step, facts: Facts) -> Iterable[Need]:
+def needs_of_step(operation: Step, facts: Any) -> Iterable[Need]:
     """Return the permissions for an operation, or for a step of a transaction.
 
     Steps that read need none: what the caller may not read is removed from the result.

@@ -1,4 +1,4 @@
-"""Resolves the IDs in requests for authorization; see `catalog.rpc.needs.Facts`."""
+"""Resolves the IDs in requests for authorization."""
 
 from __future__ import annotations
 

@@ -5,19 +5,21 @@ prefix, else the cluster's default. So `deny` on "a/" does not stop `write` on "
 policies have a rule for the same name, deny wins, then write, list, read (as in Consul,
 acl/policy_authorizer.go). The default never grants access to `acl`, which also covers snapshots:
 they contain every secret.
+
+Any other resource is a feature, whose names are compared as "gpus/w1". A rule about "gpus" alone
+covers all of them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cached_property
 from itertools import chain
 from typing import Final
 
 from attrs import frozen
 
-from catalog.features.acl.rules import Access, Rule
-from catalog.rpc.needs import Need
+from catalog.features.acl.rules import NAMED, UNNAMED, Rule
+from catalog.rpc.needs import Access, Need
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
 """Of several rules for the same name the one that comes first here wins."""
@@ -62,11 +64,15 @@ class Permissions:
                 self._add(Grant(rule, policy))
         self._lengths = sorted({len(name) for _, name in self._prefixes}, reverse=True)
         self._remembered: dict[tuple[str, Access, str], bool] = {}
+        self._reads_all: dict[str, bool] = {}
 
     def _add(self, grant: Grant) -> None:
         rule = grant.rule
-        grants = self._prefixes if rule.prefix else self._exact
-        key = rule.resource, _folded(rule.resource, rule.name)
+        whole_feature = rule.resource == "feature" and "/" not in rule.name
+        grants = self._prefixes if rule.prefix or whole_feature else self._exact
+        key = _key(rule.resource, rule.name)
+        if whole_feature and rule.prefix:
+            key = rule.resource, rule.name  # all features whose names begin like this
         other = grants.setdefault(key, grant)
         if PRECEDENCE.index(rule.access) < PRECEDENCE.index(other.rule.access):
             grants[key] = grant
@@ -97,15 +103,15 @@ class Permissions:
             allowed = self._remembered[question] = self.decide(resource, wanted, name).allowed
         return allowed
 
-    @cached_property
-    def reads_all_instances(self) -> bool:
-        """True if no node and no service is hidden, so that lists of them need no filter."""
-        resources = ("node", "service")
-        return all(self.decide_below(one, Access.READ, "").allowed for one in resources)
+    def reads_all(self, resource: str) -> bool:
+        """Return true if no name of a resource is hidden; the answer is remembered."""
+        if resource not in self._reads_all:
+            self._reads_all[resource] = self.decide_below(resource, Access.READ, "").allowed
+        return self._reads_all[resource]
 
     def decide(self, resource: str, wanted: Access, name: str = "") -> Decision:
         """Decide about one name, or about a resource that has no names."""
-        name = _folded(resource, name)
+        resource, name = _key(resource, name)
         grant = self._exact.get((resource, name)) or self._longest(resource, name)
         return self._decided(resource, wanted, grant)
 
@@ -118,7 +124,7 @@ class Permissions:
 
     def decide_below(self, resource: str, wanted: Access, prefix: str) -> Decision:
         """Decide about all names that begin with a prefix: none of them may be denied."""
-        prefix = _folded(resource, prefix)
+        resource, prefix = _key(resource, prefix)
         # A rule for exactly this name says nothing about longer names.
         decision = self._decided(resource, wanted, self._longest(resource, prefix))
         if decision.allowed:
@@ -137,6 +143,12 @@ class Permissions:
         return None
 
 
-def _folded(resource: str, name: str) -> str:
-    """Return a name as it is compared: in DNS, a service `WEB` is also found as `web`."""
-    return name.lower() if resource == "service" else name
+def _key(resource: str, name: str) -> tuple[str, str]:
+    """Return a resource and a name as they are compared with the rules."""
+    if resource == "service":
+        return resource, name.lower()  # in DNS, a service `WEB` is also found as `web`
+    if resource == "feature":
+        return resource, name if "/" in name else f"{name}/"
+    if resource in NAMED or resource in UNNAMED:
+        return resource, name
+    return "feature", f"{resource}/{name}"

@@ -12,10 +12,9 @@ from typing import Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.features.acl.rules import Access
 from catalog.features.acl.values import AccessCommand, Policy, ResolvedToken, Role, Token
 from catalog.limits import check_name, check_optional_name, check_text
-from catalog.rpc.needs import OPEN, READ, WRITE, Facts, Need, Needs, need, on_agent
+from catalog.rpc.needs import OPEN, READ, WRITE, Access, Need, need
 from catalog.rpc.request import Answerer, Request, request
 from catalog.store.query import Read
 from catalog.values.results import Applied
@@ -68,11 +67,11 @@ class Bootstrap(Request[Token]):
     """Empty: the leader chooses one."""
 
 
-def _needs_of_others(one: ResolveToken | Authorize, _facts: Facts) -> tuple[Need, ...]:
+def _needs_of_others(one: ResolveToken | Authorize, _node: object) -> tuple[Need, ...]:
     return (Need("acl", READ),) if one.accessor else ()
 
 
-@request(needs=Needs(_needs_of_others))
+@request(needs=_needs_of_others)
 @frozen
 class ResolveToken(Request[ResolvedToken]):
     """Return the token with which the request is sent, or another one, with all its policies.
@@ -103,7 +102,7 @@ class Verdict:
     """The rule and the policy that decide, for people."""
 
 
-@request(needs=Needs(_needs_of_others))
+@request(needs=_needs_of_others)
 @frozen
 class Authorize(Request[tuple[Verdict, ...]]):
     """Return what the token with which the request is sent may do, or another one, and why."""
@@ -137,7 +136,7 @@ class AgentToken(enum.Enum):
     token."""
 
 
-@request(Answerer.AGENT, needs=on_agent(WRITE))
+@request(Answerer.AGENT, needs=need("agent", WRITE))
 @frozen
 class SetAgentToken(Request[None]):
     """Give the agent a token of its own, which it keeps in its data directory."""

@@ -21,9 +21,9 @@ import quorum
 from catalog.errors import NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
-from catalog.features.acl.rules import Access
 from catalog.features.acl.tables import AccessTable
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
+from catalog.rpc.needs import Access
 from catalog.rpc.request import Ask
 from catalog.store.replica import Replica
 
@@ -37,8 +37,8 @@ REFRESH_SECONDS: Final = 3.0
 
 
 @frozen
-class Caller:
-    """A token with its permissions."""
+class Holder:
+    """The holder of a token, with its permissions."""
 
     token: Token
     permissions: Permissions
@@ -67,7 +67,7 @@ def not_found(table: AccessTable) -> TokenNotFound:
 class Resolver(Protocol):
     """Finds callers by the secrets that they present."""
 
-    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+    async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """Return a caller; raise `TokenNotFound` if there is no such token, or it has expired.
 
         With `fresh`, try for `REFRESH_SECONDS` to get the latest policies.
@@ -86,11 +86,11 @@ class ReplicaResolver:
     _default: Access
     _initial: str = ""
     """The configured management token, which a new leader creates in a moment."""
-    _callers: dict[str, Caller] = Factory(dict)
+    _callers: dict[str, Holder] = Factory(dict)
     _known: tuple[AccessTable, int] | None = None
     """The table, and its index, from which the callers were made."""
 
-    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+    async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """See `Resolver.find`."""
         if fresh:
             with trio.move_on_after(REFRESH_SECONDS), suppress(quorum.QuorumError):
@@ -111,7 +111,7 @@ class ReplicaResolver:
             raise not_found(self._replica.registry.tables.access)
         return caller
 
-    def _find(self, secret: str) -> Caller | None:
+    def _find(self, secret: str) -> Holder | None:
         table = self._replica.registry.tables.access
         known = self._known
         if known is None or known[0] is not table or known[1] != table.index:
@@ -124,7 +124,7 @@ class ReplicaResolver:
             resolved = table.resolve(token, self._datacenter)
             if len(self._callers) >= CALLERS_MAX:
                 self._callers.clear()
-            caller = self._callers[secret] = Caller(token, permissions_of(resolved, self._default))
+            caller = self._callers[secret] = Holder(token, permissions_of(resolved, self._default))
         return None if caller.expired else caller
 
     @contextmanager
@@ -151,10 +151,10 @@ class RemoteResolver:
     _datacenter: str
     _default: Access
     _primary: str = ""
-    _callers: dict[str, tuple[float, Caller]] = Factory(dict)
+    _callers: dict[str, tuple[float, Holder]] = Factory(dict)
     """Cached callers with their expiry times."""
 
-    async def find(self, secret: str, *, fresh: bool = False) -> Caller:
+    async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """See `Resolver.find`."""
         until, caller = self._callers.get(secret, (0.0, None))
         if caller is None or fresh or trio.current_time() >= until:
@@ -163,7 +163,7 @@ class RemoteResolver:
             raise TokenNotFound(NOT_FOUND)
         return caller
 
-    async def _fetch(self, secret: str, known: Caller | None) -> Caller:
+    async def _fetch(self, secret: str, known: Holder | None) -> Holder:
         request = ResolveToken(
             acl_token=secret, valid_in=self._datacenter, datacenter=self._primary
         )
@@ -178,7 +178,7 @@ class RemoteResolver:
                 raise
             caller = known
         else:
-            caller = Caller(resolved.token, permissions_of(resolved, self._default))
+            caller = Holder(resolved.token, permissions_of(resolved, self._default))
         if len(self._callers) >= CALLERS_MAX:
             self._callers.clear()
         self._callers[secret] = trio.current_time() + KNOWN_SECONDS, caller

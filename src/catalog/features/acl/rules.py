@@ -2,6 +2,7 @@
 
     key_prefix "app/" { policy = "write" }      # a resource, the names that it is about, an access
     service "web" { policy = "read" }
+    feature "gpus" { policy = "write" }         # all commands and queries of a custom feature
     operator = "read"                           # a resource without names
 
 A rule with a misspelt resource would silently allow or deny nothing, so unknown words are errors
@@ -10,7 +11,6 @@ that name their line.
 
 from __future__ import annotations
 
-import enum
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -18,7 +18,9 @@ from typing import Any, Final
 
 from attrs import frozen
 
-NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
+from catalog.rpc.needs import Access
+
+NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
 """Resources whose rules are about names, or about all names that begin with a prefix."""
 
 UNNAMED: Final = ("acl", "keyring", "mesh", "operator", "peering")
@@ -29,23 +31,6 @@ WITHOUT_EFFECT: Final = frozenset({"intentions", "sentinel"})
 
 RULES_BYTES_MAX: Final = 64 * 1024
 """The largest text of a policy in bytes; a thousand rules are about half of that."""
-
-
-class Access(enum.Enum):
-    """The access level of a rule. Each level includes the ones before it, except `DENY`."""
-
-    DENY = "deny"
-    READ = "read"
-    LIST = "list"
-    """For keys only: read a key, and list the keys under a prefix."""
-    WRITE = "write"
-
-    def includes(self, wanted: Access) -> bool:
-        """Return True if this level is enough for the wanted one."""
-        return self is not Access.DENY and _LEVELS[self] >= _LEVELS[wanted]
-
-
-_LEVELS: Final = {one: level for level, one in enumerate(Access)}
 
 
 @frozen

@@ -32,7 +32,7 @@ from catalog.features.acl.requests import (
     Verdict,
 )
 from catalog.features.acl.resolver import REFRESH_SECONDS, not_found, permissions_of
-from catalog.features.acl.rules import NAMED, UNNAMED, Access
+from catalog.features.acl.rules import NAMED, UNNAMED
 from catalog.features.acl.values import (
     ANONYMOUS,
     EVERYWHERE,
@@ -43,6 +43,7 @@ from catalog.features.acl.values import (
     Token,
 )
 from catalog.rpc.codec import encode
+from catalog.rpc.needs import Access
 from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
 from catalog.store.replica import Replica
 from catalog.values.results import Applied

@@ -13,7 +13,7 @@ from uuid import UUID
 from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of
 
-from catalog.features.acl.rules import NAMED, UNNAMED, Access, Rule, parse_rules
+from catalog.features.acl.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.limits import (
     check_index,
     check_name,
@@ -22,12 +22,11 @@ from catalog.limits import (
     clip,
     strings,
 )
+from catalog.rpc.needs import HIDDEN, WRITE, Access, Caller, Need
 from catalog.unchecked import replaced
 
 EVERYWHERE: Final = "*"
 """Stands for all data centres in `ResolveToken.valid_in`."""
-HIDDEN: Final = "<hidden>"
-"""Stands for a secret that the reader may not see; no token can have it as its secret."""
 NAME: Final = re.compile(r"(builtin/)?[A-Za-z0-9_-]{1,128}")
 """Names of policies and roles, as in Consul."""
 
@@ -180,6 +179,11 @@ class Token:
     create_index: int = 0
     modify_index: int = 0
 
+    def visible_to(self, caller: Caller) -> Token:
+        """Show the secret to its holder, and to those who may write tokens."""
+        shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
+        return self if shown else replaced(self, secret=HIDDEN)
+
 
 ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
 """The token of callers that present none."""
@@ -193,6 +197,10 @@ class ResolvedToken:
     policies: tuple[Policy, ...]
     """The policies that are valid here: its own, those of its roles, and those of identities."""
     roles: tuple[Role, ...] = ()
+
+    def visible_to(self, caller: Caller) -> ResolvedToken:
+        """See `Caller.visible`."""
+        return replaced(self, token=self.token.visible_to(caller))
 
 
 # Commands. Each is a log entry of its own, never a part of a batch or a transaction.

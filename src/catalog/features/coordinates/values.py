@@ -13,6 +13,7 @@ from catalog.limits import (
     check_optional_name,
     floats,
 )
+from catalog.rpc.needs import Caller
 
 
 @frozen
@@ -38,3 +39,7 @@ class Coordinate:
         raw = dist(self.vector, other.vector) + self.height + other.height
         adjusted = raw + self.adjustment + other.adjustment
         return adjusted if adjusted > 0 else raw
+
+    def visible_to(self, caller: Caller) -> Coordinate | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("node", self.node) else None

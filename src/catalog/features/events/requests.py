@@ -16,9 +16,10 @@ from catalog.errors import ProtocolError
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
 from catalog.patterns import check_pattern
 from catalog.rpc.codec import dumps, loads
-from catalog.rpc.needs import FILTERED, WRITE, need
+from catalog.rpc.needs import FILTERED, WRITE, Caller, need
 from catalog.rpc.request import Answerer, Blocking, Request, request
 from catalog.store.query import WAIT_SECONDS_MAX
+from catalog.unchecked import replaced
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""
@@ -59,6 +60,10 @@ class Event:
             raise ProtocolError(f"event {name!r:.80} is invalid: {error}") from error
         return cls(event_id, name, content, node, service, tag, clock)
 
+    def visible_to(self, caller: Caller) -> Event | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("event", self.name) else None
+
 
 @request(Answerer.AGENT, any_datacenter=True, repeatable=False, needs=need("event", WRITE, "name"))
 @frozen
@@ -89,6 +94,10 @@ class EventList:
     events: tuple[Event, ...]
     index: int
     """The number of events that the agent has received since it started."""
+
+    def visible_to(self, caller: Caller) -> EventList:
+        """See `Caller.visible`."""
+        return replaced(self, events=caller.visible(self.events))
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)

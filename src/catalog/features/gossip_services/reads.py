@@ -100,7 +100,8 @@ class MergedReads:
         view = self._view
         index = view.indexes.get(_topic_of(request), 1)
         if type(request) is GossipServices:
-            return Reply(None if self._serverless else tuple(view.by_name), index)
+            names = tuple(one for one in view.by_name if request.caller.may_read("service", one))
+            return Reply(None if self._serverless else names, index)
         return Reply(FINDERS[type(request)](view, request), index)
 
     # The servers' part.

@@ -22,12 +22,13 @@ def _lookup(view: GossipView, read: Lookup) -> View:
 
 
 def _services(view: GossipView, read: Services) -> Tags:
-    return _tags(
+    found = _tags(
         (name, one.service.tags)
         for name, instances in view.by_name.items()
         for one in instances.values()
         if has_meta(one.node, read.node_meta)
     )
+    return read.permitted(found)
 
 
 def _nodes(view: GossipView, read: Nodes) -> tuple[NodeView, ...]:

@@ -9,7 +9,7 @@ from catalog.limits import (
     check_key,
     check_text,
 )
-from catalog.rpc.needs import FILTERED, READ, filtered, need
+from catalog.rpc.needs import FILTERED, READ, need
 from catalog.rpc.request import request
 from catalog.store.query import Read
 
@@ -22,7 +22,7 @@ class Get(Read[KeyValue | None]):
     key: str = field(validator=check_key)
 
 
-@request(needs=filtered("key"))
+@request(needs=FILTERED)
 @frozen
 class Keys(Read[tuple[str, ...]]):
     """Return the keys that start with a prefix."""
@@ -32,7 +32,9 @@ class Keys(Read[tuple[str, ...]]):
     """Return each key only up to the first separator after the prefix, without duplicates."""
 
     def rolled_up(self, keys: tuple[str, ...]) -> tuple[str, ...]:
-        """Apply `separator` to keys under the prefix."""
+        """Apply `separator` to those keys under the prefix that the caller may read."""
+        if not self.caller.reads_all("key"):
+            keys = tuple(key for key in keys if self.caller.may_read("key", key))
         if not self.separator:
             return keys
         parts = (key.removeprefix(self.prefix).partition(self.separator) for key in keys)

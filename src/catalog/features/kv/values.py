@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
+from catalog.rpc.needs import Caller
+
 
 @frozen
 class FencingToken:
@@ -37,6 +39,10 @@ class KeyValue:
     def token(self) -> FencingToken:
         """The fencing token of the present holder."""
         return FencingToken(self.key, self.lock_index, self.session)
+
+    def visible_to(self, caller: Caller) -> KeyValue | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("key", self.key) else None
 
 
 @frozen

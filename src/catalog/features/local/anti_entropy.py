@@ -27,7 +27,6 @@ from catalog.errors import (
     ProtocolError,
     Refused,
 )
-from catalog.features.acl.credentials import public_service
 from catalog.features.gossip_services.publisher import Publisher
 from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
@@ -189,7 +188,10 @@ class AntiEntropy:
         """Return a service, after waiting for a change if the request asks for that."""
         service_id, known = request.service_id, request.unlike
         with trio.move_on_after(request.wait):
-            while (one := self.local.service(service_id)) and known in (one, public_service(one)):
+            while (one := self.local.service(service_id)) and known in (
+                one,
+                one.without_credentials(),
+            ):
                 await self._service_wakeups.setdefault(service_id, trio.Event()).wait()
         return self.local.service(service_id)
 

@@ -17,7 +17,6 @@ from typing import TypeAlias
 from attrs import frozen
 
 from catalog.cluster.requests import Role
-from catalog.features.acl.credentials import public_service
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.reconcile import ALIVE, SERVERS
 from catalog.features.services.values import CheckState, NodeView, Service
@@ -138,7 +137,7 @@ def _registered(
 
 def _for_catalog(service: Service | None, theirs: Stored | None) -> Service | None:
     """Return a service without credentials, and with the catalog's tags if they may override."""
-    service = service and public_service(service)
+    service = service and service.without_credentials()
     if service is None or not service.enable_tag_override:
         return service
     if theirs is None or theirs.service is None:

@@ -22,7 +22,6 @@ import trio
 
 from catalog.config.agent import parse_address
 from catalog.errors import ConfigError
-from catalog.features.acl.credentials import public_url
 from catalog.features.services.checks import (
     GrpcCheck,
     HttpCheck,
@@ -32,6 +31,7 @@ from catalog.features.services.checks import (
     TcpCheck,
     UdpCheck,
 )
+from catalog.features.services.credentials import public_url
 from catalog.limits import OUTPUT_CHARS_MAX
 from quorumkit.errors import first_error
 

@@ -10,6 +10,7 @@ from attrs.validators import instance_of
 
 from catalog.features.acl.commands import of_service
 from catalog.features.services.checks import Check, Status
+from catalog.features.services.credentials import public_check
 from catalog.features.services.values import CheckState, Service
 from catalog.limits import (
     check_interval,
@@ -19,39 +20,39 @@ from catalog.limits import (
     clip,
     seconds,
 )
-from catalog.rpc.needs import FILTERED, READ, WRITE, Facts, Need, Needs
+from catalog.rpc.needs import FILTERED, READ, WRITE, Caller, Need
 from catalog.rpc.request import Answerer, Request, request
 
 
-def _needs_to_register(request: Register, facts: Facts) -> list[Need]:
+def _needs_to_register(request: Register, facts: Any) -> list[Need]:
     """Return the needs for the new name, and for the one that the service had before."""
     before = facts.service(facts.node, request.service.id)
     names = dict.fromkeys((request.service.name, before or request.service.name))
     return [Need("service", WRITE, name) for name in names]
 
 
-def _needs_of_service(request: Any, facts: Facts, *, remove: bool = False) -> tuple[Need, ...]:
+def _needs_of_service(request: Any, facts: Any, *, remove: bool = False) -> tuple[Need, ...]:
     """Return the need to change a service, or the node; without the service there is none."""
     name = facts.service(facts.node, request.service_id) if request.service_id else ""
     return () if name is None else of_service(facts.node, name, remove=remove)
 
 
-def _needs_of_check(request: Any, facts: Facts) -> tuple[Need, ...]:
+def _needs_of_check(request: Any, facts: Any) -> tuple[Need, ...]:
     name = facts.check(facts.node, request.check_id)
     return () if name is None else of_service(facts.node, name)
 
 
-def _needs_to_read(request: LocalService, facts: Facts) -> tuple[Need, ...]:
+def _needs_to_read(request: LocalService, facts: Any) -> tuple[Need, ...]:
     name = facts.service(facts.node, request.service_id)
     return () if name is None else (Need("service", READ, name),)
 
 
-CHANGE_SERVICE: Final = Needs(_needs_of_service)
-CHANGE_CHECK: Final = Needs(_needs_of_check)
-REMOVE_SERVICE: Final = Needs(partial(_needs_of_service, remove=True))
+CHANGE_SERVICE: Final = _needs_of_service
+CHANGE_CHECK: Final = _needs_of_check
+REMOVE_SERVICE: Final = partial(_needs_of_service, remove=True)
 
 
-@request(Answerer.AGENT, needs=Needs(_needs_to_register))
+@request(Answerer.AGENT, needs=_needs_to_register)
 @frozen
 class Register(Request[int]):
     """Register a service on the agent's node; the result is the index of the log entry."""
@@ -140,7 +141,7 @@ class LocalServices(Request[tuple[Service, ...]]):
     """List the services that are registered with the agent, by id."""
 
 
-@request(Answerer.AGENT, needs=Needs(_needs_to_read))
+@request(Answerer.AGENT, needs=_needs_to_read)
 @frozen
 class LocalService(Request[Service | None]):
     """Return a service that is registered with the agent; `None`: there is none with this id."""
@@ -166,6 +167,17 @@ class LocalCheck:
     """`None`: a maintenance check, which nothing runs."""
     service: Service | None
     """`None`: a check of the node."""
+
+    def visible_to(self, caller: Caller) -> LocalCheck | None:
+        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        service = self.service
+        resource, name = ("node", caller.agent) if service is None else ("service", service.name)
+        if not caller.may_read(resource, name):
+            return None
+        if caller.may(Need(resource, WRITE, name)):
+            return self
+        definition = self.definition and public_check(self.definition)
+        return LocalCheck(self.state, definition, service and service.without_credentials())
 
 
 @request(Answerer.AGENT, needs=FILTERED)

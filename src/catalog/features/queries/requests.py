@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from attrs import field, frozen
 from attrs.validators import instance_of
 
@@ -14,7 +16,7 @@ from catalog.limits import (
     check_optional_name,
     check_text,
 )
-from catalog.rpc.needs import FILTERED, READ, Facts, Need, Needs
+from catalog.rpc.needs import FILTERED, READ, Need
 from catalog.rpc.request import request
 from catalog.store.query import Read
 
@@ -25,13 +27,13 @@ class Queries(Read[tuple[PreparedQuery, ...]]):
     """Return all prepared queries."""
 
 
-def _needs_of_query(request: GetQuery, facts: Facts) -> tuple[Need, ...]:
+def _needs_of_query(request: GetQuery, facts: Any) -> tuple[Need, ...]:
     """Return the need to read a query; without a name, knowing its ID is enough."""
     query = facts.query(request.query)
     return () if query is None or not query.name else (Need("query", READ, query.name),)
 
 
-@request(needs=Needs(_needs_of_query))
+@request(needs=_needs_of_query)
 @frozen
 class GetQuery(Read[PreparedQuery | None]):
     """Return a prepared query."""

@@ -29,6 +29,8 @@ from catalog.limits import (
     strings,
 )
 from catalog.patterns import check_pattern
+from catalog.rpc.needs import HIDDEN, WRITE, Caller, Need
+from catalog.unchecked import replaced
 
 
 @frozen
@@ -94,6 +96,14 @@ class PreparedQuery:
         """Return whether the query answers to all names that begin with its own."""
         return self.template is not None and self.template.type != ""
 
+    def visible_to(self, caller: Caller) -> PreparedQuery | None:
+        """See `Caller.visible`. Only those who may write tokens see the query's token."""
+        if (self.name or self.is_template) and not caller.may_read("query", self.name):
+            return None
+        if self.token and not caller.may(Need("acl", WRITE)):
+            return replaced(self, token=HIDDEN)
+        return self
+
 
 @frozen
 class QueryResult:
@@ -108,3 +118,8 @@ class QueryResult:
     """The data centre of the instances."""
     failovers: int = 0
     """The number of other data centres that were asked."""
+
+    def visible_to(self, caller: Caller) -> QueryResult:
+        """Always hide the query's token: the permissions here are its own, not the sender's."""
+        query = replaced(self.query, token=HIDDEN if self.query.token else "")
+        return replaced(self, query=query, instances=caller.visible(self.instances))

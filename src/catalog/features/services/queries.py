@@ -20,7 +20,7 @@ from catalog.limits import (
     mapping_field,
     seconds,
 )
-from catalog.rpc.needs import FILTERED, filtered
+from catalog.rpc.needs import FILTERED
 from catalog.rpc.request import request
 from catalog.store.query import Read
 
@@ -51,12 +51,18 @@ class Lookup(Read[View]):
     `near`, `node_meta` or `after`."""
 
 
-@request(needs=filtered("service"))
+@request(needs=FILTERED)
 @frozen
 class Services(Read[dict[str, tuple[str, ...]]]):
     """Return the names of all services with their tags."""
 
     node_meta: Mapping[str, str] = _node_meta()
+
+    def permitted(self, tags: dict[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
+        """Return the services that the caller may read."""
+        if self.caller.reads_all("service"):
+            return tags
+        return {name: one for name, one in tags.items() if self.caller.may_read("service", name)}
 
 
 @request(needs=FILTERED)

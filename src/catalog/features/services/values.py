@@ -25,6 +25,7 @@ from catalog.features.services.checks import (
     Status,
     worst,
 )
+from catalog.features.services.credentials import public_check
 from catalog.limits import (
     CHECKS_MAX,
     check_address,
@@ -39,6 +40,8 @@ from catalog.limits import (
     sealed,
     strings,
 )
+from catalog.rpc.needs import WRITE, Caller, Need
+from catalog.unchecked import replaced
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
@@ -140,6 +143,17 @@ class Service:
             check.id or f"service:{self.id}{'' if single else f':{number}'}": check
             for number, check in enumerate(self.checks, 1)
         }
+
+    def without_credentials(self) -> Service:
+        """Return this service with the `public_check` of each of its checks."""
+        checks = tuple(map(public_check, self.checks))
+        return self if checks == self.checks else replaced(self, checks=checks)
+
+    def visible_to(self, caller: Caller) -> Service | None:
+        """See `Caller.visible`. Only those who may register it again see its credentials."""
+        if not caller.may_read("service", self.name):
+            return None
+        return self if caller.may(Need("service", WRITE, self.name)) else self.without_credentials()
 
 
 @frozen
@@ -247,6 +261,13 @@ class Instance:
         """The node's name and the service's ID; unique among all instances."""
         return (self.node.name, self.service.id)
 
+    def visible_to(self, caller: Caller) -> Instance | None:
+        """See `Caller.visible`."""
+        node, service = self.node.name, self.service.name
+        return (
+            self if caller.may_read("node", node) and caller.may_read("service", service) else None
+        )
+
 
 @frozen
 class NodeView:
@@ -263,6 +284,14 @@ class NodeView:
     checks: tuple[CheckState, ...] = ()
     """The other checks of the node, by ID."""
 
+    def visible_to(self, caller: Caller) -> NodeView | None:
+        """See `Caller.visible`."""
+        if caller.reads_all("node", "service"):
+            return self
+        if not caller.may_read("node", self.node.name):
+            return None
+        return replaced(self, instances=caller.visible(self.instances))
+
 
 @frozen
 class NodeCheck:
@@ -272,6 +301,13 @@ class NodeCheck:
     service: Service | None
     """`None` for a check of the node."""
     state: CheckState
+
+    def visible_to(self, caller: Caller) -> NodeCheck | None:
+        """See `Caller.visible`."""
+        shown = caller.may_read("node", self.node.name) and (
+            self.service is None or caller.may_read("service", self.service.name)
+        )
+        return self if shown else None
 
 
 @frozen
@@ -298,6 +334,12 @@ class View:
             if (not healthy or one.healthy) and (tag is None or tag in one.service.tags)
         ]
         return View(self.index, self.name, tuple(instances))
+
+    def visible_to(self, caller: Caller) -> View:
+        """See `Caller.visible`."""
+        if caller.reads_all("node", "service"):
+            return self
+        return replaced(self, instances=caller.visible(self.instances))
 
 
 class ChangeKind(enum.Enum):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from attrs import field, frozen
 
 from catalog.features.sessions.values import Session
@@ -9,7 +11,7 @@ from catalog.limits import (
     check_name,
     check_optional_name,
 )
-from catalog.rpc.needs import FILTERED, WRITE, Facts, Need, Needs
+from catalog.rpc.needs import FILTERED, WRITE, Need
 from catalog.rpc.request import Answerer, Request, request
 from catalog.store.query import Read
 
@@ -30,12 +32,12 @@ class GetSession(Read[Session | None]):
     session: str = field(validator=check_name)
 
 
-def _needs_to_renew(request: RenewSession, facts: Facts) -> tuple[Need, ...]:
+def _needs_to_renew(request: RenewSession, facts: Any) -> tuple[Need, ...]:
     node = facts.session(request.session)
     return () if node is None else (Need("session", WRITE, node),)
 
 
-@request(Answerer.LEADER, needs=Needs(_needs_to_renew))
+@request(Answerer.LEADER, needs=_needs_to_renew)
 @frozen
 class RenewSession(Request[Session | None]):
     """Keep a session alive for another TTL; `None`: the session has ended.

@@ -23,6 +23,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
+from catalog.rpc.needs import Caller
 
 
 class Behaviour(enum.Enum):
@@ -57,3 +58,7 @@ class Session:
     def checks(self) -> tuple[str, ...]:
         """The IDs of all checks on which the session depends."""
         return (*self.node_checks, *self.service_checks)
+
+    def visible_to(self, caller: Caller) -> Session | None:
+        """See `Caller.visible`."""
+        return self if caller.may_read("session", self.node) else None

@@ -92,7 +92,7 @@ async def test_a_token_that_has_expired_is_unknown_at_once(agent, monkeypatch):
     await agent.ask(ChangeAccess(SetToken(token), acl_token=ROOT))
     await agent.ask(Keys(acl_token="short"))
     for module in ("resolver", "server"):
-        monkeypatch.setattr(f"catalog.access.{module}.time", lambda: token.expires)
+        monkeypatch.setattr(f"catalog.features.acl.{module}.time", lambda: token.expires)
 
     with pytest.raises(TokenNotFound):
         await agent.ask(Keys(acl_token="short"))

@@ -46,7 +46,6 @@ from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
 from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
-from catalog.rpc.request import request as declare
 from catalog.store.query import Reply
 from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
 from catalog.watch.requests import FollowMany
@@ -257,9 +256,3 @@ def test_there_is_a_case_for_each_request_command_and_endpoint():
         pattern = next(one for one in patterns if one.match("/" + path.partition("?")[0]))
         untried.discard(patterns[pattern][method])
     assert {disabled.config, disabled.connect, disabled.peering} == untried
-
-
-def test_a_request_cannot_be_declared_without_its_permission():
-    """There is no default."""
-    with pytest.raises(TypeError, match="needs"):
-        declare()  # type: ignore[call-arg]

@@ -1,10 +1,12 @@
 """Tests of the decision whether a token may do something."""
 
+import pytest
 from hypothesis import given
 from hypothesis.strategies import booleans, builds, just, lists, sampled_from, text, tuples
 
 from catalog.features.acl.permissions import PRECEDENCE, Permissions
-from catalog.features.acl.rules import Access, Rule
+from catalog.features.acl.rules import Rule
+from catalog.rpc.needs import Access
 
 
 def permissions(*rules: Rule, default: Access = Access.DENY) -> Permissions:
@@ -75,3 +77,24 @@ def test_decisions_agree_with_a_plain_search(policies, name, wanted):
     decision = Permissions(policies, Access.DENY).decide("key", wanted, name)
 
     assert access.includes(wanted) == decision.allowed
+
+
+@pytest.mark.parametrize(
+    ("rule", "whole", "one_name", "other_feature"),
+    [
+        (Rule("feature", Access.WRITE, "gpus"), True, True, False),
+        (Rule("feature", Access.WRITE, "gpus/w1"), False, True, False),
+        (Rule("feature", Access.WRITE, "gpus/w", prefix=True), False, True, False),
+        (Rule("feature", Access.WRITE, "gpu", prefix=True), True, True, True),
+        (Rule("feature", Access.READ, "gpus"), False, False, False),
+        (Rule("key", Access.WRITE, prefix=True), False, False, False),
+    ],
+)
+def test_a_rule_covers_a_feature_or_names_in_it(rule, whole, one_name, other_feature):
+    """A rule about `gpus` does not cover the feature `gpus2`."""
+    permissions = Permissions([("policy", [rule])], Access.DENY)
+
+    assert permissions.allows("feature", Access.WRITE, "gpus") is whole
+    assert permissions.allows("gpus", Access.WRITE) is whole
+    assert permissions.allows("gpus", Access.WRITE, "w1") is one_name
+    assert permissions.allows("feature", Access.WRITE, "gpus2") is other_feature

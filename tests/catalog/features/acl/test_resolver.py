@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver
-from catalog.features.acl.rules import Access
+from catalog.rpc.needs import Access
 
 
 @pytest.mark.parametrize("kind", [ReplicaResolver, RemoteResolver])

@@ -2,7 +2,8 @@
 
 import pytest
 
-from catalog.features.acl.rules import RULES_BYTES_MAX, Access, Rule, RulesError, parse_rules
+from catalog.features.acl.rules import RULES_BYTES_MAX, Rule, RulesError, parse_rules
+from catalog.rpc.needs import Access
 
 HCL = """
 # What the web application may do.

@@ -11,7 +11,6 @@ from typing import Final
 from attrs import evolve
 
 from catalog.features.services.checks import Check, HttpCheck, ScriptCheck
-from catalog.features.services.values import Service
 from catalog.unchecked import replaced
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
@@ -27,9 +26,3 @@ def public_check(check: Check) -> Check:
     if isinstance(check, HttpCheck) and (check.headers or check.body or "@" in check.url):
         return evolve(check, url=public_url(check.url), headers={}, body="")
     return replaced(check, args=check.args[:1]) if isinstance(check, ScriptCheck) else check
-
-
-def public_service(service: Service) -> Service:
-    """Return a service with the `public_check` of each of its checks."""
-    checks = tuple(map(public_check, service.checks))
-    return service if checks == service.checks else replaced(service, checks=checks)
