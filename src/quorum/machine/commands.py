@@ -31,7 +31,9 @@ import cbor2
 from quorum.core.messages import Index
 from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.conversion import TYPES_ADVICE, Form
-from quorum.machine.object_graph import difference
+from quorum.machine.local_errors import raise_if_local
+from quorum.machine.object_graph import SCALARS, difference, is_deeper
+from quorum.machine.shared_objects import share, shared_places
 from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import WithoutResult
 
@@ -45,6 +47,9 @@ _NAMED: Final = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYW
 
 ARGUMENT_DEPTH_MAX: Final = 100
 """Levels of nesting in an argument: few enough that a state which stores it has a snapshot."""
+
+_SHARED: Final = ""
+"""The key, among the arguments of a call, for the places of objects that it has several times."""
 
 _MARK: Final = "__quorum_command__"
 
@@ -162,7 +167,7 @@ class Command:
         return self._pack(path, arguments)
 
     def _pack(self, path: Path, arguments: dict[str, Any]) -> bytes:
-        forms = self._forms
+        forms, shared = self._forms, self._shared_places(arguments)
         for name, value in arguments.items():
             try:
                 arrives = forms[name].arrives(value)
@@ -171,14 +176,24 @@ class Command:
                     f"{self}: `{name}` cannot be serialized, {error!r:.200}; nothing was written: "
                     f"{TYPES_ADVICE}"
                 ) from error
-            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX, exact=False):
+            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
                     f"{self}: `{name}{found[0]:.80}` {found[1]}; nothing was written: give what "
-                    f"its annotation says, dates with their time zone, and at most "
+                    f"its annotation says, dates in UTC, and at most "
                     f"{ARGUMENT_DEPTH_MAX} levels of nesting"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
+        if shared:
+            plain[_SHARED] = shared
         return cbor2.dumps([".".join((*path, self.name)), plain])
+
+    def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
+        if SCALARS.issuperset(map(type, arguments.values())):
+            return ()
+        try:
+            return shared_places(arguments)
+        except ValueError as error:
+            raise TypeError(f"{self}: in its arguments {error}; nothing was written") from None
 
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
@@ -196,13 +211,19 @@ class Command:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
         if not plain.keys() >= self._required:
             raise TypeError(f"it needs {sorted(self._required)}")
-        return {name: self._forms[name].typed(value) for name, value in plain.items()}
+        forms = self._forms
+        typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
+        if _SHARED in plain:
+            share(typed, plain[_SHARED])
+        return typed
 
     def encode_result(self, result: Any) -> bytes | WithoutResult:
         """Encode the result, or return `WithoutResult` if it cannot be serialized."""
         try:
             return cbor2.dumps(self._result.plain(result))
-        except Exception:  # noqa: BLE001 - whatever it is, it must be the same on every replica
+        except Exception as error:  # noqa: BLE001 - the text must be the same on every replica
+            if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
+                raise_if_local(error)
             kind = type(result).__name__
             text = f"{self} was applied, but its result, of type {kind}, cannot be serialized"
             return WithoutResult(text)

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import deque
-from collections.abc import Iterable, Mapping
-from datetime import datetime
-from functools import cache
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Mapping
+from datetime import datetime, timedelta, tzinfo
+from functools import cache, cached_property
+from itertools import chain
 from typing import Any, Final
 
 import attrs
 
-_SCALARS: Final = frozenset({int, str, bytes, bool, type(None)})
+SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
+"""Classes whose values have no parts and never change."""
+
 _SEQUENCES: Final = (list, tuple, deque)
+_DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
+
+_LOST: Final = object()
+"""Stands for an attribute that a copy lacks."""
 
 _BYTES_PER_VALUE: Final = 1024
 """This many bytes of a string take about as long to serialize as one small value."""
@@ -33,62 +40,109 @@ def has_more_values(root: object, limit: int) -> bool:
     waiting: list[Any] = [root]
     while waiting and limit >= 0:
         value = waiting.pop()
-        parts: Any = ()
         if isinstance(value, str | bytes | bytearray):
             limit -= len(value) // _BYTES_PER_VALUE
-        elif names := field_names(value.__class__):
-            parts = [getattr(value, name, None) for name in names]
-        elif isinstance(value, Mapping):
-            parts = value.items()
-        elif isinstance(value, (*_SEQUENCES, set, frozenset)):
-            parts = value
+        parts = _parts(value)
         limit -= len(parts)
         if limit >= 0:
             waiting.extend(parts)
     return limit < 0
 
 
-def difference(value: Any, copy: Any, depth_max: int, *, exact: bool) -> tuple[str, str] | None:
+def is_deeper(root: object, depth_max: int) -> bool:
+    """Return whether an object has more levels than this, or contains itself."""
+    level = [root]
+    for _ in range(depth_max):
+        level = list({id(part): part for value in level for part in _parts(value)}.values())
+    return bool(level)
+
+
+def _parts(value: Any) -> Collection[Any]:
+    if names := field_names(value.__class__):
+        return [getattr(value, name, None) for name in names]
+    if isinstance(value, Mapping):
+        return value.items()
+    return value if isinstance(value, (*_SEQUENCES, set, frozenset)) else ()
+
+
+def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
     """Return the path of the first difference, like `.jobs[3]`, and a description; else None.
 
-    Nesting deeper than `depth_max` counts as a difference. With `exact`, so do equal values that
-    behave differently, like a `defaultdict` and a `dict`, or one moment in two time zones.
+    Nesting deeper than `depth_max` counts as a difference. So do equal values that behave
+    differently, like a `defaultdict` and a `dict`, or one moment in two time zones.
     """
     kind = value.__class__
-    if kind in _SCALARS and kind is copy.__class__ and value == copy:
+    if kind in SCALARS and kind is copy.__class__ and value == copy:
         return None
     if depth_max == 0:
         return "", "is nested too deeply"
+    if copy is _LOST:
+        return "", "would be lost: declare it as a field of its class"
+    if kind is not copy.__class__ and not _stands_for(value, copy):
+        return "", f"{_changed(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
     parts = _pairs(value, copy)
-    if not _behave_alike(value, copy, exact=exact) or (parts is None and not _equal(value, copy)):
-        return "", f"would arrive as {copy!r:.100} instead of {value!r:.100}"
+    if not _behave_alike(value, copy) or (parts is None and not _equal(value, copy)):
+        return "", _changed(value, copy)
     for key, one, other in parts or ():
-        if found := difference(one, other, depth_max - 1, exact=exact):
+        if found := difference(one, other, depth_max - 1):
             step = f".{key}" if field_names(kind) else f"[{key!r:.40}]"
             return step + found[0], found[1]
     return None
 
 
+def _changed(value: object, copy: object) -> str:
+    return f"would arrive as {copy!r:.100} instead of {value!r:.100}"
+
+
+def _stands_for(value: object, copy: object) -> bool:
+    """Return whether a scalar of a subclass asks to be copied as a plain one, as a token does."""
+    kind = type(copy)
+    return kind in SCALARS and isinstance(value, kind) and value.__reduce_ex__(4)[0] is kind
+
+
 def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
     """Return each key with its part of both values; None unless they have the same structure."""
-    if isinstance(value, dict) and isinstance(copy, dict) and list(value) == list(copy):
-        return zip(value, value.values(), copy.values(), strict=True)
-    if value.__class__ is not copy.__class__:
-        return None
     if (names := field_names(value.__class__)) is not None:
-        return [(name, getattr(value, name), getattr(copy, name)) for name in names]
+        if hasattr(value, "__dict__") and vars(value).keys() - names:
+            names += _other_attributes(value, names)
+        return [(name, getattr(value, name), getattr(copy, name, _LOST)) for name in names]
+    if isinstance(value, dict) and len(value) == len(copy):
+        keys = zip(value, value, copy, strict=True)
+        return chain(keys, zip(value, value.values(), copy.values(), strict=True))
     if isinstance(value, _SEQUENCES) and len(value) == len(copy):
         return zip(range(len(value)), value, copy, strict=True)
+    if isinstance(value, set | frozenset) and value == copy:
+        copies = {item: item for item in copy}
+        return ((item, item, copies[item]) for item in value)
     return None
+
+
+def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the attributes that hold data but are no fields. Only `__init__` can restore them."""
+    return tuple(
+        name
+        for name, part in vars(value).items()
+        if name not in fields
+        and (type(part) in SCALARS or isinstance(part, _DATA) or field_names(part.__class__))
+        and not isinstance(getattr(type(value), name, None), cached_property)
+    )
 
 
 def _equal(value: Any, copy: Any) -> bool:
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 
-def _behave_alike(value: Any, copy: Any, *, exact: bool) -> bool:
-    if value.__class__ is not copy.__class__:
-        return not exact
+def _behave_alike(value: Any, copy: Any) -> bool:
     if isinstance(value, deque):
         return bool(value.maxlen == copy.maxlen)
-    return not (exact and isinstance(value, datetime) and value.utcoffset() != copy.utcoffset())
+    if isinstance(value, defaultdict):
+        return value.default_factory is copy.default_factory
+    if isinstance(value, datetime):
+        return value.fold == copy.fold and _zone(value) == _zone(copy)
+    return True
+
+
+def _zone(moment: datetime) -> tzinfo | timedelta | None:
+    """Return the offset of a time zone that has only one, or else the zone."""
+    offset = moment.tzinfo.utcoffset(None) if moment.tzinfo else None
+    return moment.tzinfo if offset is None else offset

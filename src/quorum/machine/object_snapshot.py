@@ -14,7 +14,9 @@ import cbor2
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.child_process import chunks_from_child
 from quorum.machine.conversion import Form
+from quorum.machine.local_errors import raise_if_local
 from quorum.machine.object_graph import difference, field_names, has_more_values
+from quorum.machine.shared_objects import name_of, share, shared_places
 from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import SnapshotData
 
@@ -49,7 +51,7 @@ class ObjectSnapshots:
 
     def encode(self, state: object) -> bytes:
         """Return the object's fields by name, without verifying them."""
-        return cbor2.dumps(self._form.plain(state))
+        return _dumps(self._form.plain(state))
 
     def take(self, state: object) -> SnapshotData:
         """Return a verified snapshot. This call, or its chunks, raise `ValueError` otherwise."""
@@ -60,27 +62,43 @@ class ObjectSnapshots:
 
     def read(self, chunks: Iterator[bytes]) -> Any:
         """Return the object in a snapshot; raise `MachineTooOld` if it does not fit the class."""
-        source = _Interruptible(b"".join(chunks))
+        data = b"".join(chunks)
         try:
-            with source:
-                plain = cbor2.load(source)
-            return self._form.typed(plain)
+            return self._decode(data)
         except Exception as error:
+            raise_if_local(error)
             raise MachineTooOld(
                 f"this release cannot read a snapshot of {self._name}, {error!r:.300}; nothing was "
                 f"restored, this server stops: install the newer release. If there is none, give "
                 f"fields their old names and types back, and new ones a default"
             ) from error
 
+    def _decode(self, data: bytes) -> Any:
+        """Read the object's fields, and after them the places of its shared objects, if any."""
+        with _Interruptible(data) as source:
+            state = self._form.typed(cbor2.load(source))
+            if source.tell() < len(data):
+                share(state, cbor2.load(source))
+        return state
+
     def _verified(self, state: object) -> bytes:
+        shared = shared_places(state)
         try:
-            data = self.encode(state)
-            copy = self._form.typed(cbor2.loads(data))
+            data = self.encode(state) + (_dumps(shared) if shared else b"")
+            copy = self._decode(data)
         except Exception as error:
             place = self._failing_field(state)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error
-        if found := difference(state, copy, STATE_DEPTH_MAX, exact=True):
+        if found := difference(state, copy, STATE_DEPTH_MAX):
             raise ValueError(f"its field `{found[0][1:]:.80}` {found[1]}")
+        if shared and (kept := shared_places(copy)) != shared:
+            one, other, *_ = next(
+                each for each in shared + kept if (each in kept) != (each in shared)
+            )
+            raise ValueError(
+                f"`{name_of(state, one)}` and `{name_of(state, other)}` would not be restored as "
+                f"one object: store it in one place, and its key in the other"
+            )
         return data
 
     def _failing_field(self, state: object) -> str:
@@ -93,10 +111,19 @@ class ObjectSnapshots:
 
 
 class _Interruptible(io.BytesIO):
-    """Bytes that are read through Python code, so that other threads run while CBOR is decoded."""
+    """A buffer that is used through Python code, so that other threads run while `cbor2` works."""
 
     def read(self, size: int | None = -1, /) -> bytes:
         return super().read(size)
+
+    def write(self, data: Any, /) -> int:
+        return super().write(data)
+
+
+def _dumps(plain: object) -> bytes:
+    with _Interruptible() as sink:
+        cbor2.dump(plain, sink)
+        return sink.getvalue()
 
 
 def field_types(state: Any) -> dict[str, Any]:

@@ -24,6 +24,7 @@ replica diverge.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextvars import Context
 from functools import partial
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, get_args, get_origin
@@ -33,6 +34,7 @@ import cbor2
 from quorum.core.messages import Entries
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.commands import ARGUMENT_DEPTH_MAX, Command, Moment, Path, command_of, marked
+from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.object_graph import field_names
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
 from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
@@ -147,7 +149,8 @@ class Replicated(Generic[S]):
     def _apply(self, payload: bytes, moment: Moment) -> bytes | Failed | WithoutResult:
         try:
             name, plain = cbor2.loads(payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH)
-        except Exception:  # noqa: BLE001 - not made by `encode`, as every replica sees
+        except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
+            raise_if_local(error)
             name = plain = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed(
@@ -165,6 +168,7 @@ class Replicated(Generic[S]):
         try:
             arguments = command.arguments(plain)
         except Exception as error:
+            raise_if_local(error)
             raise MachineTooOld(
                 f"entry {moment.index} asks for {command} with {plain!r:.200}, which it does not "
                 f"take, {error!r:.200}; this server stops before it. If others run a newer "
@@ -174,9 +178,10 @@ class Replicated(Generic[S]):
         if command.moment is not None:
             arguments[command.moment] = moment
         try:
-            result = command.method(part_of(self.state, path), **arguments)
+            # An empty context hides the process's context variables, such as that of `decimal`.
+            result = Context().run(command.method, part_of(self.state, path), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-            return Failed(f"{type(error).__name__}: {error}")
+            return Failed(describe(error))
         return command.encode_result(result)
 
 

@@ -23,6 +23,7 @@ from quorum.errors import (
     MachineTooOld,
     SessionExpired,
 )
+from quorum.machine.local_errors import describe
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
@@ -168,7 +169,9 @@ class CommandMachine(ABC):
     """A state machine that applies one command at a time. It is simpler, but a little slower.
 
     An exception from `command` becomes a `Failed` result, the same on every replica, and does not
-    stop the server; a command that raises must have changed nothing.
+    stop the server; a command that raises must have changed nothing. An error of this computer,
+    such as `MemoryError` or a full disk, does stop the server (see `quorum.machine.local_errors`).
+    Raise `MachineFailed` for any other error that the other replicas may not have.
     """
 
     @abstractmethod
@@ -191,7 +194,7 @@ class CommandMachine(ABC):
         try:
             return self.command(entry)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-            return Failed(f"{type(error).__name__}: {error}")
+            return Failed(describe(error))
 
 
 def prepare_restore(machine: StateMachine, chunks: Iterator[bytes]) -> Callable[[], None]:

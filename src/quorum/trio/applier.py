@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
+from contextvars import Context
 from itertools import accumulate, count
 from logging import WARNING
 from time import perf_counter
@@ -165,14 +166,15 @@ class Applier:
     def _apply_commands(self, run: Entries) -> Sequence[Any]:
         began = perf_counter()  # not trio's clock: it stands still in simulations
         try:
-            results = self._machine.apply(run)
+            # This may run in a caller's task, whose context variables must not reach the machine.
+            results = Context().run(self._machine.apply, run)
         except MachineFailed:
             raise
         except Exception as error:
             raise MachineFailed(
                 f"the state machine raised {error!r} while applying entries {run.first} to "
-                f"{run.last}; its state can no longer be trusted, the server stops: correct the "
-                f"machine, then restart it from its snapshot and log"
+                f"{run.last}; its state can no longer be trusted, the server stops: free memory "
+                f"or disk space, or correct the machine. After a restart it applies them again"
             ) from error
         if len(results) != len(run.terms):
             raise MachineFailed(

@@ -411,7 +411,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         list(shop.state.times.items),
         whole.state.items,
     )
-    with pytest.raises(TypeError, match="dates with their time zone"):
+    with pytest.raises(TypeError, match="dates in UTC"):
         add.encode(("times",), 1, (("noon", datetime(2026, 12, 17, 12)),), {})  # noqa: DTZ001
 
 

@@ -1,0 +1,68 @@
+"""Tells the errors of one computer from those that a command raises on every replica.
+
+An exception from a command is its result only if every replica raises it. A *local* error comes
+from the memory, the disk or the stack of one server. As a result it would make that server skip a
+command that the others apply. So the server stops, and applies the command after its restart.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from traceback import walk_stack
+from typing import Final
+
+from quorum.errors import MachineFailed
+
+_ALWAYS_LOCAL: Final = (MemoryError, RecursionError, SystemError, ImportError, MachineFailed)
+
+_SQLITE_LOCAL: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
+"""SQLite's primary result codes PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, CORRUPT,
+FULL, CANTOPEN, PROTOCOL and NOTADB."""
+
+
+def raise_if_local(error: Exception) -> None:
+    """Raise the local error that this exception is, wraps or contains, if there is one."""
+    for each in _with_causes(error):
+        if _is_local(each):
+            raise each
+
+
+def describe(error: Exception) -> str:
+    """Return the reason for the `Failed` result of a command; raise the error if it is local."""
+    raise_if_local(error)
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception as unprintable:  # noqa: BLE001 - `__str__` is the application's code
+        raise_if_local(unprintable)
+        return type(error).__name__
+
+
+def _is_local(error: BaseException) -> bool:
+    if isinstance(error, OSError):
+        # The system gives an error number. `PermissionError("only for admins")` has none.
+        return error.errno is not None or type(error) is OSError
+    code = getattr(error, "sqlite_errorcode", None)
+    return isinstance(error, _ALWAYS_LOCAL) or (type(code) is int and code & 0xFF in _SQLITE_LOCAL)
+
+
+def _with_causes(error: Exception) -> Iterator[BaseException]:
+    """Yield an exception, those that it was raised from or during, and the members of groups."""
+    waiting: list[BaseException] = [error]
+    seen = {id(error)}
+    while waiting:
+        each = waiting.pop()
+        yield each
+        members = each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+        for cause in (each.__cause__, each.__context__, *members):
+            if cause is not None and id(cause) not in seen and not _is_callers(cause):
+                seen.add(id(cause))
+                waiting.append(cause)
+
+
+def _is_callers(error: BaseException) -> bool:
+    """Return whether one of our callers is handling this exception, so it is not the command's.
+
+    A command can be applied within the call that proposes it, which may be in an `except` block.
+    """
+    caught = error.__traceback__
+    return caught is not None and any(frame is caught.tb_frame for frame, _ in walk_stack(None))
