@@ -166,7 +166,7 @@ async def steer(server: Server, gossip: rumor.Agent) -> None:
         vitals = measure(statistics, known, now)
         record.note(vitals, RULES, now=now)
         seen = {
-            name: ServerState(vital.standing, record.healthy(name), record.stable(name, now=now))
+            name: ServerState(vital.status, record.healthy(name), record.stable(name, now=now))
             for name, vital in vitals.items()
         }
         decision = decide(statistics.members, seen, RULES, leader=server.id, size=SIZE)

@@ -9,11 +9,8 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from datetime import datetime
-from functools import cache
-from importlib.metadata import PackageNotFoundError, version
 from random import Random
 from typing import Any, Final, TypeVar
-from uuid import uuid4
 
 import trio
 from attrs import define, evolve
@@ -22,27 +19,20 @@ import quorum
 import rumor
 from catalog.api import Catalog
 from catalog.cluster.autopilot_task import Autopilot
-from catalog.cluster.bootstrap_task import wait_removed
-from catalog.cluster.join import other_datacenter
-from catalog.cluster.key_rotation import change_keys
+from catalog.cluster.key_rotation import change_keys, refuse_lockout
 from catalog.cluster.members import KnownAgents
+from catalog.cluster.membership import Membership
 from catalog.cluster.requests import (
     AgentDetails,
     AgentInfo,
     ChangeKeyring,
-    ForceLeave,
     Info,
     InspectAgent,
     InspectCluster,
-    JoinGossip,
     Leave,
-    Member,
-    Members,
     Metrics,
     Reload,
-    Role,
 )
-from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.tls import Trust
 from catalog.errors import CatalogError, ConfigError, Unavailable
@@ -52,13 +42,14 @@ from catalog.features.history.problems import ProblemReports
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.queries.failover import execute
 from catalog.features.queries.requests import ExecuteQuery
-from catalog.features.services.queries import GetNode
+from catalog.features.services.queries import GetNode, Nodes
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Route, ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answers
 from catalog.statistics import AgentStatistics
+from catalog.store.query import Consistency
 from catalog.store.replica import Replica
 from catalog.unchecked import replaced
 from catalog.wan.pool import Pool
@@ -78,6 +69,7 @@ class Parts:
     """The parts of an agent; `catalog.compose` makes and connects them."""
 
     config: AgentConfig
+    membership: Membership
     gossip: rumor.Agent
     agents: KnownAgents
     registrations: AntiEntropy
@@ -108,7 +100,6 @@ class Agent(Catalog):
         self.reloader: Callable[[], Awaitable[tuple[str, ...]]] | None = None
         """Answers `Reload`; set by the program that runs the agent."""
         self.parts = parts
-        self.unique_name = UniqueName(parts.gossip, parts.network.connections, uuid4().hex)
         self._trust = trust
         self._nursery = parts.nursery
         self._random = parts.random
@@ -186,15 +177,10 @@ class Agent(Catalog):
         except CatalogError as error:
             log.warning("%s leaves with services registered: %s", self.name, error)
         await self.hand_over()
-        await parts.gossip.leave()
-        with trio.move_on_after(LEAVE_SECONDS_MAX):
-            async with trio.open_nursery() as nursery:
-                if parts.pool is not None:
-                    nursery.start_soon(parts.pool.gossip.leave)
-                if parts.replica is not None:
-                    nursery.start_soon(
-                        wait_removed, self.name, parts.agents, parts.network.connections
-                    )
+        await parts.membership.leave(voter=parts.replica is not None)
+        if parts.pool is not None:
+            with trio.move_on_after(LEAVE_SECONDS_MAX):
+                await parts.pool.gossip.leave()
 
     async def hand_over(self) -> None:
         """Transfer leadership to another server if this one leads; call it before a restart."""
@@ -236,38 +222,12 @@ class Agent(Catalog):
 
     @answers(Info, InspectCluster)
     async def _info(self, _request: Info | InspectCluster) -> AgentInfo:
-        parts, config, known = self.parts, self.parts.config, self.parts.agents.known
-        info = AgentInfo(
-            name=self.name,
-            agent=Role.SERVER if config.server else Role.CLIENT,
-            address=self.address,
-            datacenter=config.datacenter,
-            cluster=config.cluster,
-            version=_version(),
-            services=len(parts.registrations.local.services),
-            members=sum(one.alive for one in known.values()),
-            state=self._state,
-            instance=self.unique_name.instance,
-            uptime=self.unique_name.uptime,
-            needs_token=parts.access.config.acl.denies,
-        )
-        if parts.replica is None:
-            return info
-        statistics = parts.replica.server.statistics()
+        parts = self.parts
         return evolve(
-            info,
-            epoch=parts.replica.epoch,
-            role=statistics.role.value,
-            term=statistics.term,
-            leader=statistics.leader,
-            commit_index=statistics.commit,
-            applied_index=parts.replica.registry.applied,
-            last_index=statistics.last_index,
-            snapshot_index=statistics.snapshot_index,
-            peers={
-                name: format_address(known[name].address) if name in known else ""
-                for name in statistics.members.everyone
-            },
+            parts.membership.describe(self.server),
+            services=len(parts.registrations.local.services),
+            state=self._state,
+            needs_token=parts.access.config.acl.denies,
         )
 
     @property
@@ -278,26 +238,6 @@ class Agent(Catalog):
         if self.parts.config.serverless:
             return "running"
         return "running" if self.parts.agents.servers else "no server is known"
-
-    @answers(Members)
-    async def _members(self, _request: Members) -> tuple[Member, ...]:
-        return tuple(known.to_member() for known in self.parts.agents.known.values())
-
-    @answers(JoinGossip)
-    async def _join_others(self, request: JoinGossip) -> int:
-        parts, addresses = self.parts, request.addresses
-        try:
-            return await parts.gossip.join(addresses)
-        except rumor.JoinFailed as error:
-            text = await other_datacenter(parts.config, parts.network.connections, addresses)
-            raise Unavailable(text or str(error)) from error
-
-    @answers(ForceLeave)
-    async def _force_leave(self, request: ForceLeave) -> None:
-        try:
-            await self.parts.gossip.dismiss(request.name)
-        except rumor.AgentClosed as error:
-            raise Unavailable(str(error)) from error
 
     @answers(Leave)
     async def _leave_on_request(self, _request: Leave) -> None:
@@ -316,7 +256,12 @@ class Agent(Catalog):
     @answers(ChangeKeyring)
     async def _change_keys(self, request: ChangeKeyring) -> Any:
         if not request.wan:
-            return await change_keys(self.parts.gossip, request, self.parts.dispatcher.ask)
+            gossip = self.parts.gossip
+            if request.may_lock_out:  # after a restart of all servers only the catalog knows all
+                read = Nodes(consistency=Consistency.STALE, acl_token=request.acl_token)
+                nodes = (await self.parts.dispatcher.ask(read)).value
+                refuse_lockout({one.node.name for one in nodes if one.health} - set(gossip.members))
+            return await change_keys(gossip, request)
         if self.parts.pool is not None:
             return await change_keys(self.parts.pool.gossip, request)
         return await self.parts.wan.ask(request)
@@ -363,11 +308,3 @@ class Agent(Catalog):
         except ModuleNotFoundError as error:
             raise ValueError("metrics need the extra: pip install 'quorumkit[metrics]'") from error
         return exposition(self)
-
-
-@cache  # it reads files, and clients ask regularly
-def _version() -> str:
-    try:
-        return version("quorumkit")
-    except PackageNotFoundError:
-        return "unknown"

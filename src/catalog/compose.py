@@ -17,7 +17,7 @@ of its own, and so runs the same composition.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from random import Random
 from typing import Any, Final
@@ -29,12 +29,11 @@ import quorum
 import rumor
 from catalog.agent import Agent, Parts
 from catalog.cluster.autopilot_task import Autopilot
-from catalog.cluster.bootstrap_task import Bootstrap, follow_servers
-from catalog.cluster.data_directory import DataDirectory, metadata_of
-from catalog.cluster.join import join_cluster
+from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.raft_cluster import RaftCluster
+from catalog.cluster.membership import Membership, open_membership
+from catalog.cluster.settings import AutopilotSettings
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.config.tls import Trust
 from catalog.errors import AgentFailed, StartError
@@ -58,6 +57,7 @@ from catalog.features.local.checks import CheckRunner
 from catalog.features.local.persistence import open_record
 from catalog.features.local.registrations import NODE
 from catalog.features.services.protection import Guard
+from catalog.features.services.reconcile import node_of
 from catalog.features.services.reconciler import Reconciler
 from catalog.features.sessions.expiry import Expiry
 from catalog.rpc.dispatch import Dispatcher
@@ -114,14 +114,15 @@ async def compose(
         if wan is not None:
             gossip_wan = await stack.enter_async_context(_open_wan_gossip(config, wan, random))
             pool = Pool(gossip_wan, config.datacenter)
-        gossip = await stack.enter_async_context(
-            _open_gossip(config, network, metadata_of(config, home).to_meta(), random)
+        membership = await stack.enter_async_context(
+            open_membership(config, network, home, features={}, random=random)
         )
+        gossip = membership.gossip
         nursery = await stack.enter_async_context(background_tasks())
         parts = _connect(
             config,
             network,
-            gossip,
+            membership,
             wan=wan,
             pool=pool,
             nursery=nursery,
@@ -135,34 +136,18 @@ async def compose(
             lambda: parts.registrations.local.services,
             lambda: UUID(int=random.getrandbits(128), version=4),
         )
-        _install_handlers(parts, agent, events)
+        _install_handlers(parts, membership, agent, events)
 
-        await join_cluster(config, gossip, network.connections, home.state, discover)
-        await agent.unique_name.check()
+        await membership.join(discover)
         _start_gossip_services(parts)
-        nursery.start_soon(agent.unique_name.run)
         nursery.start_soon(events.run)
         _serve(parts, wan)
         if config.server:
             ready = trio.Event()
-            nursery.start_soon(_run_server, parts, home, machine, ready)
+            nursery.start_soon(_run_server, parts, machine, ready)
             await ready.wait()
         _start_node_tasks(parts)
         yield agent
-
-
-def _open_gossip(
-    config: AgentConfig, network: Network, meta: Mapping[str, str], random: Random
-) -> AbstractAsyncContextManager[rumor.Agent]:
-    return network.open_gossip(
-        config.name,
-        meta=meta,
-        config=config.gossip,
-        cluster=config.pool,
-        cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
-        keyring=load_keyring(config),
-        random=Random(random.getrandbits(64)),
-    )
 
 
 def _open_wan_gossip(
@@ -183,7 +168,7 @@ def _open_wan_gossip(
 def _connect(
     config: AgentConfig,
     network: Network,
-    gossip: rumor.Agent,
+    membership: Membership,
     *,
     wan: Network | None,
     pool: Pool | None,
@@ -193,13 +178,13 @@ def _connect(
     audit: Audit,
 ) -> Parts:
     """Make the parts that all agents have."""
-    agents = KnownAgents(gossip, RaftCluster(config))
+    gossip, agents = membership.gossip, membership.agents
     servers, elsewhere = _routes(config, network, agents, wan=wan, pool=pool, random=random)
     dispatcher = Dispatcher(config.datacenter, servers=servers, wan=elsewhere)
     dispatcher.audited = audit.enabled
     access = AccessControl(config, dispatcher.ask, audit)
     registrations = AntiEntropy(
-        agents.me.to_node(),
+        node_of(agents.me),
         access.ask_as_agent,
         interval=config.sync_interval,
         random=random,
@@ -210,6 +195,7 @@ def _connect(
         registrations.local.maintain(NODE, config.maintenance)
     return Parts(
         config=config,
+        membership=membership,
         gossip=gossip,
         agents=agents,
         registrations=registrations,
@@ -292,9 +278,7 @@ def _start_gossip_services(parts: Parts) -> None:
 
 
 def _serve(parts: Parts, wan: Network | None) -> None:
-    """Follow gossip, and answer the requests of others."""
-    parts.agents.read()
-    parts.nursery.start_soon(parts.agents.run)
+    """Answer the requests of others."""
     parts.nursery.start_soon(parts.network.serve, parts.dispatcher.answer)
     if wan is not None and parts.pool is not None:
         parts.nursery.start_soon(wan.serve, parts.dispatcher.answer_remote)
@@ -318,7 +302,6 @@ def _start_node_tasks(parts: Parts) -> None:
 
 async def _run_server(
     parts: Parts,
-    home: DataDirectory,
     machine: Callable[[], RestorableRegistry],
     ready: trio.Event,
 ) -> None:
@@ -333,24 +316,20 @@ async def _run_server(
         route.problem = reason
         ready.set()
 
-    network = parts.network
-    bootstrap = Bootstrap(config, home, parts.gossip, agents, network.connections)
-    state = await bootstrap.run(wait)
+    raft = await parts.membership.bootstrap(wait)
     registry = machine()
-    links = network.open_links(state.cluster_id)
     try:
         async with quorum.open_server(
             config.name,
             registry,
-            storage=home.open_storage(),
-            links=links,
+            storage=raft.storage,
+            links=raft.links,
             config=config.raft,
             random=Random(parts.random.getrandbits(64)),
         ) as server:
-            replica = Replica(server, registry, state.digest)
-            autopilot = Autopilot(
-                replica, agents, state, rules=config.autopilot, datacenter=config.datacenter
-            )
+            replica = Replica(server, registry, raft.state.digest)
+            settings = AutopilotSettings(replica, config.autopilot)
+            autopilot = Autopilot(server, agents, raft.state, lambda: settings.in_force().rules)
             reconciler = Reconciler(
                 replica, agents, interval=config.reconcile_interval, guard=_guard(config)
             )
@@ -367,7 +346,7 @@ async def _run_server(
             )
             answering = (
                 *(replica, autopilot, expiry, coordinates, history, overview),
-                *(Snapshots(replica), Subscriptions(replica)),
+                *(settings, Snapshots(replica), Subscriptions(replica)),
             )
             route.handlers = parts.access.protect_server_handlers(
                 handlers_of(*answering), replica, access
@@ -378,7 +357,6 @@ async def _run_server(
                     nursery.start_soon(part.run)
                 if config.acl.enabled:
                     nursery.start_soon(access.run)
-                nursery.start_soon(follow_servers, config.name, home, agents, links)
     except (quorum.QuorumError, OSError) as error:
         if parts.replica and agents.bootstrapped:
             route.handlers, route.problem = {}, "this server has stopped"  # the others answer

@@ -5,7 +5,8 @@ rules of Consul's autopilot, from what gossip and Raft know about each server. I
 at a time, and each is safe by itself (joint consensus):
 
 * A server of the cluster that is not in the configuration becomes a *learner*: it receives the log
-  and does not vote (thesis 4.2.1).
+  and does not vote (thesis 4.2.1). One that lacks a feature of the cluster is neither added nor
+  promoted.
 * A learner that has been *healthy* for some time becomes a voter. Healthy means: gossip sees it
   alive, it answered the leader recently, and it lacks only few entries.
 * A server that has *left* is removed at once.
@@ -50,7 +51,7 @@ class GossipStatus(Enum):
 class ServerStats:
     """A measurement of one server by the leader."""
 
-    standing: GossipStatus
+    status: GossipStatus
     contact: float | None = None
     """Seconds since it last answered; 0 for the leader; `None`: it does not receive the log."""
     trailing: int | None = None
@@ -61,12 +62,19 @@ class ServerStats:
 class ServerState:
     """The state of a server, as `decide` needs it."""
 
-    standing: GossipStatus
+    status: GossipStatus
     healthy: bool = False
     stable: float = 0.0
     """Seconds for which it has been healthy without interruption."""
     replaced: bool = False
     """True if a server with the same name and an empty disk waits to join."""
+    lacks: str = ""
+    """The features of the cluster that the server does not support, as a text; empty: none."""
+
+    @property
+    def eligible(self) -> bool:
+        """True if the server may become a learner, or a voter once it is stable."""
+        return self.status is GossipStatus.ALIVE and not self.lacks
 
 
 @define
@@ -76,10 +84,10 @@ class HealthTracker:
     _since: dict[str, tuple[bool, float]] = field(factory=dict)
 
     def note(
-        self, vitals: Mapping[str, ServerStats], rules: AutopilotConfig, *, now: float
+        self, stats: Mapping[str, ServerStats], config: AutopilotConfig, *, now: float
     ) -> None:
         """Take in the measurements of all servers at `now` (seconds); forget other servers."""
-        health = {name: _is_healthy(vital, rules) for name, vital in vitals.items()}
+        health = {name: _is_healthy(one, config) for name, one in stats.items()}
         self._since = {
             name: since
             if (since := self._since.get(name)) is not None and since[0] == healthy
@@ -104,8 +112,8 @@ class HealthTracker:
 
 def decide(
     members: Members,
-    seen: Mapping[str, ServerState],
-    rules: AutopilotConfig,
+    states: Mapping[str, ServerState],
+    config: AutopilotConfig,
     *,
     leader: str,
     size: int,
@@ -114,8 +122,8 @@ def decide(
 
     Args:
         members: the committed configuration.
-        seen: the servers that gossip knows in this cluster, and all servers in `members`.
-        rules: the thresholds.
+        states: the servers that gossip knows in this cluster, and all servers in `members`.
+        config: the thresholds.
         leader: the name of the leader, which is never removed.
         size: the number of servers that bootstrapped the cluster.
 
@@ -123,11 +131,11 @@ def decide(
     if members.joint:
         return None
     return (
-        _remove_departed(members, seen, leader)
-        or _remove_learners(members, seen, rules)
-        or _promote(members, seen, rules)
-        or _remove_lost(members, seen, rules, leader, size)
-        or _add_learner(members, seen)
+        _remove_departed(members, states, leader)
+        or _remove_learners(members, states, config)
+        or _promote(members, states, config)
+        or _remove_lost(members, states, config, leader, size)
+        or _add_learner(members, states)
     )
 
 
@@ -141,41 +149,37 @@ def without(members: Members, name: str) -> Members:
 
 
 def _remove_departed(
-    members: Members, seen: Mapping[str, ServerState], leader: str
+    members: Members, states: Mapping[str, ServerState], leader: str
 ) -> tuple[Members, str] | None:
     for name in members.everyone:
-        if seen[name].standing is GossipStatus.LEFT and name != leader:
+        if states[name].status is GossipStatus.LEFT and name != leader:
             rest = without(members, name)
-            if name in members.learners or _is_safe(rest.voters, seen):
+            if name in members.learners or _is_safe(rest.voters, states):
                 return rest, f"{name} has left: it is removed"
     return None
 
 
 def _remove_learners(
-    members: Members, seen: Mapping[str, ServerState], rules: AutopilotConfig
+    members: Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[Members, str] | None:
     for name in members.learners:
         if (
-            rules.remove_lost
-            and seen[name].standing is GossipStatus.LOST
-            and not seen[name].replaced
+            config.remove_lost
+            and states[name].status is GossipStatus.LOST
+            and not states[name].replaced
         ):
             return without(members, name), f"{name} is lost: the learner is removed"
     return None
 
 
 def _promote(
-    members: Members, seen: Mapping[str, ServerState], rules: AutopilotConfig
+    members: Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[Members, str] | None:
     if len(members.voters) >= VOTERS_MAX:
         return None
     for name in members.learners:
-        one = seen[name]
-        if (
-            one.standing is GossipStatus.ALIVE
-            and one.healthy
-            and one.stable >= rules.stable_seconds
-        ):
+        one = states[name]
+        if one.eligible and one.healthy and one.stable >= config.stable_seconds:
             promoted = evolve(without(members, name), voters=[*members.voters, name])
             return promoted, f"{name} has been healthy for {one.stable:.0f} s: it becomes a voter"
     return None
@@ -183,43 +187,43 @@ def _promote(
 
 def _remove_lost(
     members: Members,
-    seen: Mapping[str, ServerState],
-    rules: AutopilotConfig,
+    states: Mapping[str, ServerState],
+    config: AutopilotConfig,
     leader: str,
     size: int,
 ) -> tuple[Members, str] | None:
-    if not rules.remove_lost:
+    if not config.remove_lost:
         return None
     for name in members.voters:
-        one = seen[name]
-        if name == leader or one.standing is not GossipStatus.LOST:
+        one = states[name]
+        if name == leader or one.status is not GossipStatus.LOST:
             continue
         rest = without(members, name)
-        enough = len(rest.voters) >= max(size, rules.voters_min)
-        if (enough or one.replaced) and _is_safe(rest.voters, seen):
+        enough = len(rest.voters) >= max(size, config.voters_min)
+        if (enough or one.replaced) and _is_safe(rest.voters, states):
             return rest, f"{name} is lost, and {len(rest.voters)} voters remain: it is removed"
     return None
 
 
-def _add_learner(members: Members, seen: Mapping[str, ServerState]) -> tuple[Members, str] | None:
-    for name in sorted(seen):
-        if seen[name].standing is GossipStatus.ALIVE and name not in members.everyone:
+def _add_learner(members: Members, states: Mapping[str, ServerState]) -> tuple[Members, str] | None:
+    for name in sorted(states):
+        if states[name].eligible and name not in members.everyone:
             joined = evolve(members, learners=[*members.learners, name])
             return joined, f"{name} belongs to this cluster: it becomes a learner"
     return None
 
 
-def _is_safe(voters: Iterable[str], seen: Mapping[str, ServerState]) -> bool:
+def _is_safe(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
     """Return whether a majority of these voters is healthy."""
-    health = [seen[name].healthy for name in voters]
+    health = [states[name].healthy for name in voters]
     return 2 * sum(health) > len(health)
 
 
-def _is_healthy(vital: ServerStats, rules: AutopilotConfig) -> bool:
+def _is_healthy(one: ServerStats, config: AutopilotConfig) -> bool:
     return (
-        vital.standing is GossipStatus.ALIVE
-        and vital.contact is not None
-        and vital.contact <= rules.contact_seconds_max
-        and vital.trailing is not None
-        and vital.trailing <= rules.trailing_entries_max
+        one.status is GossipStatus.ALIVE
+        and one.contact is not None
+        and one.contact <= config.contact_seconds_max
+        and one.trailing is not None
+        and one.trailing <= config.trailing_entries_max
     )

@@ -8,8 +8,8 @@ two changes never overlap.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
-from math import isinf
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 
 import trio
 from attrs import Factory, define
@@ -27,11 +27,10 @@ from catalog.cluster.autopilot import (
 from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.members import KnownAgents
-from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.metadata import KnownAgent, lacks
 from catalog.cluster.operator import (
     AddServer,
     Admission,
-    GetAutopilotConfig,
     Health,
     HealthReport,
     Peer,
@@ -43,11 +42,10 @@ from catalog.cluster.operator import (
 )
 from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import format_address
-from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
+from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.rpc.request import answers
 from catalog.store.query import Consistency
-from catalog.store.replica import Replica
 from quorum import Members
 
 log = logging.getLogger("catalog")
@@ -61,22 +59,38 @@ TRANSFER_SECONDS_MAX = 5.0
 class Autopilot:
     """Adapts the Raft configuration to the servers of the cluster."""
 
-    _replica: Replica
+    _server: quorum.Server
     _agents: KnownAgents
     _bootstrap: BootstrapState
-    _rules: AutopilotConfig
-    _datacenter: str
-    _server: quorum.Server = Factory(lambda self: self._replica.server, takes_self=True)
-    _record: HealthTracker = Factory(HealthTracker)
+    _config: Callable[[], AutopilotConfig]
+    """Returns the thresholds in force."""
+    _required: Callable[[], Mapping[str, int]] = dict
+    """Returns the features that a server needs, with their versions in force."""
+    _tracker: HealthTracker = Factory(HealthTracker)
     _term: int = 0
     _begun: float = Factory(trio.current_time)
     _changing: trio.Lock = Factory(trio.Lock)
+    _leader_lost: float | None = None
+    """When this server last lost its leader; `None`: it has not had one."""
+    _lacking: dict[str, str] = Factory(dict)
+    """The servers that were reported to lack features, and what they lack."""
 
     async def run(self) -> None:
         """Apply the rules until cancelled."""
-        await repeat_while_leading(
-            self._server, self._converge, wait_change=self._agents.wait_change
-        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._follow_leaders)
+            await repeat_while_leading(
+                self._server, self._converge, wait_change=self._agents.wait_change
+            )
+
+    async def _follow_leaders(self) -> None:
+        seen: quorum.Announce | None = None
+        with suppress(quorum.Stopped):
+            while True:
+                had_leader = seen is not None and seen.leader is not None
+                seen = await self._server.wait_role_change(seen)
+                if had_leader and seen.leader is None:
+                    self._leader_lost = trio.current_time()
 
     # Requests.
 
@@ -86,13 +100,20 @@ class Autopilot:
 
         Raises:
             Unavailable: a voter has its name.
+            ValueError: it asks for another cluster, or lacks a feature.
 
         """
         check_leader(self._server)
         name, digest = request.name, self._bootstrap.digest
         if request.digest != digest:
             raise ValueError(f"{name} asks for cluster {request.digest}, this is {digest}")
+        await self._server.read_barrier()  # a new leader may not have applied the versions yet
         async with self._changing:
+            if missing := lacks(request.features, self._required()):
+                raise ValueError(
+                    f"{name} lacks {missing}, which this cluster uses: start it with the same "
+                    f"features and release as the other servers"
+                )
             members = self._members
             if members.is_voter(name):
                 raise Unavailable(
@@ -161,22 +182,11 @@ class Autopilot:
         ]
         return max(candidates)[1] if candidates else None
 
-    @property
-    def rules(self) -> AutopilotConfigInForce:
-        """The rules in the catalog, or else those of this agent's settings."""
-        return self._replica.registry.rules() or AutopilotConfigInForce(self._rules)
-
-    @answers(GetAutopilotConfig)
-    async def read_rules(self, _request: GetAutopilotConfig) -> AutopilotConfigInForce:
-        """Return the rules in force."""
-        await self._replica.barrier()
-        return self.rules
-
     @answers(Peers)
     async def peers(self, request: Peers) -> PeersReport:
         """Return the Raft configuration."""
         if request.consistency is not Consistency.STALE:
-            await self._replica.barrier()
+            await self._server.read_barrier()
         statistics = self._server.statistics()
         members = statistics.members
         peers = tuple(
@@ -193,31 +203,31 @@ class Autopilot:
             check_leader(self._server)
         self._note()
         now, statistics = trio.current_time(), self._server.statistics()
-        members, record = statistics.members, self._record
+        members, tracker = statistics.members, self._tracker
         match = {**dict(statistics.match), self._server.id: statistics.last_index}
         servers = []
-        for name, vital in self._vitals().items():
+        for name, measured in self._measure().items():
             if name not in members.everyone and not self._is_alive(name):
                 continue  # it was removed
-            since = record.since(name)
+            since = tracker.since(name)
             servers.append(
                 ServerHealth(
                     name=name,
                     address=self._address(name),
-                    standing=vital.standing.value,
+                    standing=measured.status.value,
                     leader=name == statistics.leader,
                     voter=members.is_voter(name),
                     learner=name in members.learners,
-                    healthy=record.healthy(name) if leads else not self._absence(name),
+                    healthy=tracker.healthy(name) if leads else not self._absence(name),
                     stable=0.0 if since is None or not leads else now - since,
-                    contact=vital.contact,
+                    contact=measured.contact,
                     last_index=match.get(name),
                     term=statistics.term if match.get(name) else None,
                 )
             )
         voters = [one for one in servers if one.voter]
         majority = len(voters) // 2 + 1
-        wanted = max(self._bootstrap.size, self.rules.rules.voters_min, len(members.everyone))
+        wanted = max(self._bootstrap.size, self._config().voters_min, len(members.everyone))
         conflicting = self._agents.cluster.conflicting
         return HealthReport(
             healthy=not conflicting
@@ -230,9 +240,13 @@ class Autopilot:
 
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
-        age = self._replica.age
-        uptime = trio.current_time() - self._begun
-        since = f" since this one started {uptime:.0f} s ago" if isinf(age) else f" for {age:.0f} s"
+        now = trio.current_time()
+        if self._server.leader is not None:
+            since = " that a majority confirms"
+        elif self._leader_lost is None:
+            since = f" since this one started {now - self._begun:.0f} s ago"
+        else:
+            since = f" for {now - self._leader_lost:.0f} s"
         voters = self._members.voters
         missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
         return (
@@ -242,8 +256,8 @@ class Autopilot:
 
     def _absence(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
-        standing = GossipStatus.ALIVE if name == self._server.id else self._standing(name)
-        match standing:
+        status = GossipStatus.ALIVE if name == self._server.id else self._status(name)
+        match status:
             case GossipStatus.ALIVE:  # Raft notices a failure some seconds before gossip does
                 return "does not respond" if name in self._server.statistics().silent else ""
             case GossipStatus.LEFT:
@@ -258,10 +272,11 @@ class Autopilot:
         while self._server.is_leader:
             self._note()
             async with self._changing:
+                self._check_features()
                 decision = decide(
                     self._members,
-                    self._seen(),
-                    self.rules.rules,
+                    self._states(),
+                    self._config(),
                     leader=self._server.id,
                     size=self._bootstrap.size,
                 )
@@ -269,58 +284,72 @@ class Autopilot:
                     break
                 members, why = decision
                 removes = set(self._members.everyone) - set(members.everyone)
-                lost = any(self._standing(name) is GossipStatus.LOST for name in removes)
+                lost = any(self._status(name) is GossipStatus.LOST for name in removes)
                 log.log(logging.WARNING if lost else logging.INFO, "autopilot: %s", why)
                 await self._change(members)
-        return self.rules.rules.interval
+        return self._config().interval
 
     def _note(self) -> None:
         if self._server.term != self._term:  # a new leader measures again
             self._term = self._server.term
-            self._record = HealthTracker()
-        self._record.note(self._vitals(), self.rules.rules, now=trio.current_time())
+            self._tracker = HealthTracker()
+        self._tracker.note(self._measure(), self._config(), now=trio.current_time())
 
-    def _vitals(self) -> dict[str, ServerStats]:
+    def _check_features(self) -> None:
+        """Note which servers lack a feature of the cluster, and report each of them once."""
+        required = self._required()
+        lacking = {
+            name: missing
+            for name, known in self._servers.items()
+            if known.alive and (missing := lacks(known.metadata.features, required))
+        }
+        for name, missing in sorted(lacking.items() - self._lacking.items()):
+            log.error("autopilot: %s lacks %s, which this cluster uses", name, missing)
+        self._lacking = lacking
+
+    def _measure(self) -> dict[str, ServerStats]:
         """Measure the servers of this data centre and of the configuration, by name."""
         statistics = self._server.statistics()
         now = trio.current_time()
         contacts, match = dict(statistics.contacts), dict(statistics.match)
-        vitals = {}
+        stats = {}
         for name in sorted({*statistics.members.everyone, *self._servers}):
             if name == self._server.id:
-                vitals[name] = ServerStats(GossipStatus.ALIVE, 0.0, 0)
+                stats[name] = ServerStats(GossipStatus.ALIVE, 0.0, 0)
                 continue
             contact = contacts.get(name)
-            vitals[name] = ServerStats(
-                self._standing(name),
+            stats[name] = ServerStats(
+                self._status(name),
                 # Until the first answer this is the time at which the leader began to send.
                 None if contact is None or not match.get(name) else now - contact,
                 statistics.last_index - match[name] if name in match else None,
             )
-        return vitals
+        return stats
 
-    def _seen(self) -> dict[str, ServerState]:
-        now, record = trio.current_time(), self._record
+    def _states(self) -> dict[str, ServerState]:
+        now, tracker = trio.current_time(), self._tracker
         return {
             name: ServerState(
-                vital.standing,
-                healthy=record.healthy(name),
-                stable=record.stable(name, now=now),
-                replaced=vital.standing is GossipStatus.LOST and self._is_alive(name),
+                measured.status,
+                healthy=tracker.healthy(name),
+                stable=tracker.stable(name, now=now),
+                replaced=measured.status is GossipStatus.LOST and self._is_alive(name),
+                lacks=self._lacking.get(name, ""),
             )
-            for name, vital in self._vitals().items()
+            for name, measured in self._measure().items()
         }
 
     @property
     def _servers(self) -> Mapping[str, KnownAgent]:
         """The servers of this data centre, including failed ones."""
+        datacenter = self._agents.me.metadata.datacenter
         return {
             name: known
             for name, known in self._agents.known.items()
-            if known.server and known.metadata.datacenter == self._datacenter
+            if known.server and known.metadata.datacenter == datacenter
         }
 
-    def _standing(self, name: str) -> GossipStatus:
+    def _status(self, name: str) -> GossipStatus:
         known = self._servers.get(name)
         if known is None:
             old = trio.current_time() - self._begun >= GRACE_SECONDS

@@ -19,11 +19,11 @@ from attrs import Factory, define, evolve
 
 import rumor
 from catalog.cluster.bootstrap import BootstrapState, Pending, advance
-from catalog.cluster.data_directory import DataDirectory, metadata_of
+from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import AddServer, Peers
 from catalog.config.agent import AgentConfig, format_address
-from catalog.errors import CatalogError
+from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.rpc.connections import Connections
 from quorum.net.link import Link
 
@@ -40,7 +40,7 @@ LOGGED_MAX: Final = 8
 
 
 @define(eq=False)
-class Bootstrap:
+class BootstrapTask:
     """Bootstraps a cluster or joins one."""
 
     _config: AgentConfig
@@ -77,26 +77,27 @@ class Bootstrap:
                 return waits
             await self._save(state)
             log.info(
-                "%s: founders %s %s",
+                "%s: the initial voters %s %s",
                 config.name,
-                ", ".join(founder.name for founder in state.voters),
+                ", ".join(voter.name for voter in state.voters),
                 "have agreed" if state.agreed else "are chosen",
             )
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
+        features = self._agents.me.metadata.features
         for name in servers:
             known = self._agents.known.get(name)
             if known is None:
                 continue
-            request = AddServer(self._config.name, known.metadata.digest)
+            request = AddServer(self._config.name, known.metadata.digest, features)
             try:
                 admission = await self._connections.call(
                     known.address, request, patience=JOIN_SECONDS_MAX
                 )
             except (CatalogError, ValueError) as error:
                 text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
-                self._log(text, logging.INFO)
+                self._log(text, logging.ERROR if isinstance(error, ValueError) else logging.INFO)
                 waiting(text)
             else:
                 await self._save(evolve(self._home.state, admission=admission, agreed=True))
@@ -106,7 +107,11 @@ class Bootstrap:
 
     async def _save(self, state: BootstrapState) -> None:
         await self._home.remember(state)
-        await self._gossip.set_meta(metadata_of(self._config, self._home).to_meta())
+        metadata = evolve(self._agents.me.metadata, digest=state.digest, agreed=state.agreed)
+        try:
+            await self._gossip.set_meta(metadata.to_meta())
+        except rumor.MetaTooLarge as error:
+            raise StartError(f"shorten the setting `meta`: {error}") from error
 
     def _log(self, text: str, level: int) -> None:
         if text not in self._logged:
@@ -126,7 +131,10 @@ async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, li
             links.learn(other, address)
         seeds = tuple(sorted(others.values()))
         if seeds and seeds != home.state.seeds:
-            await home.remember(evolve(home.state, seeds=seeds))
+            try:
+                await home.remember(evolve(home.state, seeds=seeds))
+            except OSError as error:
+                raise AgentFailed(str(error)) from error
             continue  # there may have been changes meanwhile
         await agents.wait_change()
 

@@ -25,16 +25,14 @@ import trio
 from attrs import define
 
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
-from catalog.cluster.metadata import AgentMetadata
-from catalog.cluster.requests import Role
 from catalog.config.agent import AgentConfig
-from catalog.config.saved_files import read_saved
+from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
 from quorum import Members, MemoryStorage, Storage
 from quorum.storage.journal_storage import JournalStorage
-from quorumkit.durable_files import write_durably
 
 RECORD = "bootstrap.json"
+REMEDY = "nothing was touched: restore it, or start with an empty directory under a new name"
 
 
 @define
@@ -47,14 +45,14 @@ class DataDirectory:
     async def remember(self, state: BootstrapState) -> None:
         """Save the progress of the bootstrap; it is durable when this returns."""
         if self.directory is not None:
-            await trio.to_thread.run_sync(write_durably, self.directory / RECORD, state.to_bytes())
+            await trio.to_thread.run_sync(_file(self.directory).save, state)
         self.state = state
 
     def open_storage(self) -> Storage:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.
-        members = Members(voters=[founder.name for founder in state.voters])
+        members = Members(voters=[voter.name for voter in state.voters])
         if self.directory is None:
             return MemoryStorage(members=members)
         return JournalStorage(
@@ -94,7 +92,7 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         fresh = state is None or not state.digest
         if fresh and not config.bootstrap_expect and not config.join:
             raise StartError(
-                f"data_dir {directory} has no data: say in bootstrap_expect how many servers found "
+                f"data_dir {directory} has no data: say in bootstrap_expect how many servers start "
                 f"the cluster, 1, 3 or 5, or in join where the one is that this server is to join"
             )
         home = DataDirectory(directory, blank if state is None else state)
@@ -103,30 +101,15 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         yield home
 
 
-def metadata_of(config: AgentConfig, home: DataDirectory) -> AgentMetadata:
-    """Return the metadata that an agent publishes by gossip."""
-    if not config.server:
-        return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
-    state = home.state
-    return AgentMetadata(
-        Role.SERVER,
-        config.datacenter,
-        config.meta,
-        expect=config.bootstrap_expect,
-        nonce=state.me.nonce,
-        digest=state.digest,
-        agreed=state.agreed,
-        wan=config.advertise_wan or "",
-        node_id=config.node_id,
-    )
+def _file(directory: Path) -> SavedFile[BootstrapState]:
+    return SavedFile(directory, RECORD, BootstrapState, REMEDY)
 
 
 def _read(directory: Path, config: AgentConfig) -> BootstrapState | None:
-    remedy = "nothing was touched: restore it, or start with an empty directory under a new name"
-    state = read_saved(directory / RECORD, BootstrapState.from_bytes, remedy)
+    state = _file(directory).load()
     if state is None:
         if (directory / "raft").exists():
-            raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {remedy}")
+            raise StartError(f"data_dir {directory} has a log, but {RECORD} is missing; {REMEDY}")
         return None
     if (state.me.name, state.cluster) != (config.name, config.cluster):
         raise StartError(

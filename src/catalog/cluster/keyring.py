@@ -13,17 +13,17 @@ keys in the file only decrypt. So a wrong key can be corrected in the configurat
 from __future__ import annotations
 
 import base64
-import json
 import logging
 import os
-from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from attrs import field, frozen
+from attrs.validators import min_len
 
 import rumor
 from catalog.config.agent import AgentConfig
-from catalog.config.saved_files import read_saved
+from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
-from quorumkit.durable_files import write_durably
 from rumor.keyring import KEYS_MAX
 
 log = logging.getLogger("catalog")
@@ -32,11 +32,30 @@ FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
 
 
+@frozen
+class SavedKeys:
+    """The content of a keyring's file."""
+
+    encrypt: str
+    """The fingerprint of the setting when the keys were changed; empty if there was none."""
+    keys: tuple[str, ...] = field(repr=False, validator=min_len(1))
+    """The keys as base64; the first one encrypts."""
+
+    def __attrs_post_init__(self) -> None:
+        self.decoded()
+
+    def decoded(self) -> tuple[bytes, ...]:
+        """Return the keys; raise `ValueError` if one is not base64."""
+        return tuple(base64.b64decode(text, validate=True) for text in self.keys)
+
+
 class StoredKeyring(rumor.Keyring):
     """A keyring whose changes are written to a file."""
 
-    def __init__(self, path: Path, setting: str, primary: bytes, *others: bytes) -> None:
-        self._path = path
+    def __init__(
+        self, file: SavedFile[SavedKeys], setting: str, primary: bytes, *others: bytes
+    ) -> None:
+        self._file = file
         self._setting = setting
         self._is_loaded = False
         super().__init__(primary, *others)
@@ -63,14 +82,12 @@ class StoredKeyring(rumor.Keyring):
 
     def _write(self, primary: bytes, keys: tuple[bytes, ...]) -> None:
         others = [one for one in keys if one != primary]
-        texts = [base64.b64encode(one).decode() for one in (primary, *others)]
-        data = json.dumps({"encrypt": self._setting, "keys": texts}, indent=2).encode() + b"\n"
+        texts = tuple(base64.b64encode(one).decode() for one in (primary, *others))
         try:
-            self._path.parent.mkdir(parents=True, exist_ok=True)
-            write_durably(self._path, data, mode=0o600)
+            self._file.save(SavedKeys(self._setting, texts))
         except OSError as error:
             raise rumor.ConfigError(
-                f"{self._path} cannot be written ({os.strerror(error.errno or 0)}): the keys are "
+                f"{self._file} cannot be written ({os.strerror(error.errno or 0)}): the keys are "
                 f"the same as before"
             ) from error
 
@@ -87,31 +104,27 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
     try:
         if config.data_dir is None:
             return None if encrypt is None else rumor.Keyring(encrypt)
-        path = config.data_dir / (FILE_WAN if wan else FILE)
+        name, remedy = FILE_WAN if wan else FILE, "restore it, or delete it"
+        file = SavedFile(config.data_dir, name, SavedKeys, remedy, _upgrade)
         setting = "" if encrypt is None else rumor.Keyring.fingerprint(encrypt)
-        stored_setting, keys = read_saved(path, _parse, "restore it, or delete it") or ("", ())
+        saved = file.load()
+        stored_setting, keys = ("", ()) if saved is None else (saved.encrypt, saved.decoded())
         if encrypt is not None and setting != stored_setting:
             if keys and encrypt != keys[0]:
-                log.warning("%s: encrypt was changed; it is used instead of %s", config.name, path)
+                log.warning("%s: encrypt was changed; it is used instead of %s", config.name, file)
             keys = (encrypt, *(key for key in keys if key != encrypt))[:KEYS_MAX]
         elif encrypt is not None and encrypt not in keys:
             log.warning(
                 "%s: encrypt is an old key, so the keys in %s are used; set it to the current key, "
                 "or this agent cannot join after losing that file",
                 config.name,
-                path,
+                file,
             )
-        return StoredKeyring(path, setting, *keys) if keys else None
+        return StoredKeyring(file, setting, *keys) if keys else None
     except rumor.ConfigError as error:
         raise StartError(f"gossip has no keys: {error}") from error
 
 
-def _parse(data: bytes) -> tuple[str, tuple[bytes, ...]]:
-    """Return the fingerprint of the setting, and the keys."""
-    content = json.loads(data)
-    if isinstance(content, list):  # version 0.1.0 stored only the keys
-        content = {"encrypt": "", "keys": content}
-    keys = tuple(base64.b64decode(text, validate=True) for text in content["keys"])
-    if not keys or not isinstance(content["encrypt"], str):
-        raise ValueError("it holds no keys")
-    return content["encrypt"], keys
+def _upgrade(content: Any) -> Any:
+    """Convert the file of version 0.1.0, which had only the keys."""
+    return {"encrypt": "", "keys": content} if isinstance(content, list) else content

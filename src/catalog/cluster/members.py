@@ -7,7 +7,7 @@ metadata are ignored and logged.
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
 import trio
@@ -59,6 +59,18 @@ class KnownAgents:
     def me(self) -> KnownAgent:
         """This agent."""
         return self._known[self._gossip.name]
+
+    def common_features(self, names: Iterable[str]) -> dict[str, int]:
+        """Return the features that all these servers have, with the highest version of all.
+
+        A server that gossip does not know has none.
+        """
+        each = [self._known[one].metadata.features if one in self._known else {} for one in names]
+        return {
+            feature: min(one[feature] for one in each)
+            for feature in (each[0] if each else ())
+            if all(feature in one for one in each)
+        }
 
     async def wait_change(self) -> None:
         """Wait until something changes from now on."""

@@ -17,8 +17,6 @@ import rumor.core.messages
 from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
 from catalog.errors import ProtocolError
-from catalog.features.services.reconcile import MemberView
-from catalog.features.services.values import Node
 
 USER_PREFIX = "+"
 """The prefix of the keys of the user's metadata, which distinguishes them from the others."""
@@ -43,13 +41,15 @@ class AgentMetadata:
     nonce: str = ""
     """Identifies the data of the server; it changes if the server lost its disk."""
     digest: str = ""
-    """The set of founders to which the server is committed; empty if it is to none."""
+    """The set of initial voters to which the server is committed; empty if it is to none."""
     agreed: bool = False
-    """True if the server knows that all founders are committed to the same set."""
+    """True if the server knows that all initial voters are committed to the same set."""
     wan: str = ""
     """`host:port` at which servers of other data centres reach this one; empty if they cannot."""
     node_id: str = ""
     """The UUID of its node."""
+    features: Mapping[str, int] = field(factory=dict, hash=False)
+    """The server's features, each with the highest version that it supports."""
 
     def to_meta(self) -> dict[str, str]:
         """Return the map that gossip sends."""
@@ -59,6 +59,7 @@ class AgentMetadata:
             ours |= {"expect": str(self.expect), "nonce": self.nonce, "vote": self.digest}
             ours |= {"agreed": "1"} if self.agreed else {}
             ours |= {"wan": self.wan} if self.wan else {}
+            ours |= {"has": _join_features(self.features)} if self.features else {}
         return ours | {USER_PREFIX + key: text for key, text in self.meta.items()}
 
     @classmethod
@@ -84,11 +85,33 @@ class AgentMetadata:
                 agreed=meta.get("agreed") == "1",
                 wan=meta.get("wan", ""),
                 node_id=meta.get("id", ""),
+                features=_split_features(meta.get("has", "")),
             )
         except (KeyError, ValueError) as error:
             raise ProtocolError(
                 f"its metadata is not from a catalog agent: {error!r:.200}"
             ) from error
+
+
+def _join_features(features: Mapping[str, int]) -> str:
+    """Return `kv,services:2`. Version 1 is left out, because the metadata has only 512 bytes."""
+    return ",".join(name if one == 1 else f"{name}:{one}" for name, one in features.items())
+
+
+def _split_features(text: str) -> dict[str, int]:
+    parts = (one.partition(":") for one in text.split(",") if one)
+    return {name: int(version or 1) for name, _, version in parts}
+
+
+def lacks(features: Mapping[str, int], required: Mapping[str, int]) -> str:
+    """Name the required features and versions that a server does not support; empty: none."""
+    return " and ".join(
+        f"version {version} of the feature {name!r}"
+        if name in features
+        else f"the feature {name!r}"
+        for name, version in sorted(required.items())
+        if features.get(name, 0) < version
+    )
 
 
 @frozen
@@ -117,14 +140,3 @@ class KnownAgent:
         return Member(
             self.name, where, data.role, data.datacenter, self.health, data.meta, data.node_id
         )
-
-    def to_view(self) -> MemberView:
-        """Return the values for reconciliation; raise `ValueError` for invalid metadata."""
-        return MemberView(self.to_node(), self.health, self.address[1])
-
-    def to_node(self) -> Node:
-        """Return the node in the catalog; raise `ValueError` for invalid metadata."""
-        data, host = self.metadata, self.address[0]
-        wan = data.wan.rpartition(":")[0].strip("[]")
-        tagged = {} if wan in ("", host) else {"wan": wan}
-        return Node(self.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from attrs import field, frozen
+from attrs.validators import gt, min_len
 
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.coordinates.values import Coordinate
@@ -19,9 +21,9 @@ from catalog.values.results import Applied
 class Admission:
     """The cluster that a new server was admitted to."""
 
-    digest: str
+    digest: str = field(validator=min_len(1))
     """Identifies the set of servers that bootstrapped the cluster."""
-    size: int
+    size: int = field(validator=gt(0))
     """The number of servers that bootstrapped the cluster."""
 
 
@@ -30,12 +32,15 @@ class Admission:
 class AddServer(Request[Admission]):
     """Admit a server as a learner with an empty log; sent by the server itself.
 
-    `Unavailable` while a voter has the same name: that one must be removed first.
+    `Unavailable` while a voter has the same name: that one must be removed first. `ValueError` if
+    the server lacks a feature that the cluster uses.
     """
 
     name: str = field(validator=check_name)
     digest: str
     """The cluster that the server wants to join."""
+    features: Mapping[str, int] = field(factory=dict, hash=False)
+    """The server's features, each with the highest version that it supports."""
 
 
 @frozen

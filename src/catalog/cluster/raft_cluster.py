@@ -18,7 +18,8 @@ import trio
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import AgentConfig, format_address
-from quorumkit.durable_files import write_durably
+from catalog.config.saved_files import SavedFile
+from catalog.errors import StartError
 
 log = logging.getLogger("catalog")
 
@@ -35,10 +36,9 @@ class RaftCluster:
         self.conflicting: tuple[str, ...] = ()
         """The names of the live servers of other clusters."""
         self._config = config
-        self._path = None if config.server or config.data_dir is None else config.data_dir / FILE
-        if self._path is not None:
-            with suppress(OSError, ValueError):  # it only states a preference
-                self.digest = self._path.read_text().strip()
+        self._file = SavedFile(None if config.server else config.data_dir, FILE, str, "delete it")
+        with suppress(StartError):  # it only states a preference
+            self.digest = self._file.load() or ""
         self._saved = self.digest
 
     def is_foreign(self, agent: KnownAgent) -> bool:
@@ -72,12 +72,12 @@ class RaftCluster:
 
     async def save(self) -> None:
         """Write the choice to the agent's disk if it has changed."""
-        if self._path is not None and self._saved != self.digest:
+        if self._file.directory is not None and self._saved != self.digest:
             self._saved = self.digest
             try:
-                await trio.to_thread.run_sync(write_durably, self._path, self.digest.encode())
+                await trio.to_thread.run_sync(self._file.save, self.digest)
             except OSError as error:
-                log.warning("%s cannot be written: %s", self._path, error)
+                log.warning("%s cannot be written: %s", self._file, error)
 
     def _preference(self, server: KnownAgent) -> tuple[bool, ...]:
         is_seed = format_address(server.address) in self._config.join

@@ -219,3 +219,8 @@ class ChangeKeyring(Request[KeysReport]):
     """Change the keys of the WAN gossip pool instead of those of this data centre."""
     force: bool = field(default=False, validator=instance_of(bool))
     """Change the keys although this locks out nodes that gossip does not reach now."""
+
+    @property
+    def may_lock_out(self) -> bool:
+        """True if the request is refused while gossip does not reach all nodes."""
+        return not self.force and self.action not in (KeyAction.LIST, KeyAction.INSTALL)

@@ -1,14 +1,62 @@
-"""Reads the small files that an agent keeps in its data directory."""
+"""The small files that an agent keeps in its data directory."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, Generic, TypeVar
+from uuid import UUID
+
+from attrs import frozen
+from cattrs import Converter
 
 from catalog.errors import StartError
+from quorumkit.durable_files import write_durably
 
 T = TypeVar("T")
+
+
+@frozen
+class SavedFile(Generic[T]):
+    """A file with one value, which people can read: JSON if its name says so, else one line."""
+
+    directory: Path | None
+    """`None`: the agent has no data directory, so nothing is saved."""
+    name: str
+    kind: type[T]
+    remedy: str
+    """What the operator should do if the file is damaged."""
+    upgrade: Callable[[Any], Any] | None = None
+    """Converts the JSON that an earlier release wrote, and returns any other unchanged."""
+
+    def __str__(self) -> str:
+        return str((self.directory or Path()) / self.name)
+
+    def load(self) -> T | None:
+        """Return the value; `None` if there is no file. See `read_saved` for the errors."""
+        if self.directory is None:
+            return None
+        return read_saved(self.directory / self.name, self._parse, self.remedy)
+
+    def save(self, value: T) -> None:
+        """Replace the file durably; only its owner may read it, because it may contain secrets.
+
+        Raises:
+            OSError: the file is unchanged.
+
+        """
+        if self.directory is None:
+            return
+        plain = _converter().unstructure(value, self.kind)
+        text = json.dumps(plain, indent=2) if self.name.endswith(".json") else plain
+        self.directory.mkdir(0o700, parents=True, exist_ok=True)
+        write_durably(self.directory / self.name, f"{text}\n".encode(), mode=0o600)
+
+    def _parse(self, data: bytes) -> T:
+        plain = json.loads(data) if self.name.endswith(".json") else data.decode().strip()
+        return _converter().structure(self.upgrade(plain) if self.upgrade else plain, self.kind)
 
 
 def read_saved(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None:
@@ -24,5 +72,23 @@ def read_saved(path: Path, parse: Callable[[bytes], T], remedy: str) -> T | None
         return None
     except OSError as error:
         raise StartError(f"{path} cannot be read: {error.strerror}") from error
-    except (KeyError, TypeError, ValueError) as error:
-        raise StartError(f"{path} is damaged ({error}); {remedy}") from error
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
+        raise StartError(
+            f"{path} is damaged, or belongs to another release ({error!r:.200}); {remedy}"
+        ) from error
+
+
+@cache
+def _converter() -> Converter:
+    converter = Converter(detailed_validation=False, omit_if_default=True)
+    converter.register_unstructure_hook(UUID, str)
+    converter.register_structure_hook(UUID, lambda text, _: UUID(text))
+    for kind in (str, int, bool):
+        converter.register_structure_hook(kind, _exactly)
+    return converter
+
+
+def _exactly(value: object, kind: type) -> object:
+    if type(value) is not kind:
+        raise TypeError(f"expected {kind.__name__}, not {type(value).__name__}")
+    return value

@@ -104,6 +104,14 @@ def test_removal_of_failed_servers_can_be_disabled_and_limited():
     assert decided(members("abcd"), {**four, "c": LEFT}, rules=AutopilotConfig(remove_lost=False))
 
 
+def test_a_server_that_lacks_a_feature_is_neither_added_nor_promoted():
+    """It could not apply the log."""
+    seen = {**THREE, "d": evolve(WELL, lacks="the feature 'gpus'")}
+
+    assert decided(members("abc"), seen) is None
+    assert decided(members("abc", "d"), seen) is None
+
+
 def test_voters_are_bounded():
     """Further servers stay learners."""
     names = "abcdefghi"
@@ -145,8 +153,8 @@ def test_no_decision_loses_a_healthy_majority(seen, data):
         (evolve(VITAL, contact=None), False),
         (evolve(VITAL, trailing=251), False),
         (evolve(VITAL, trailing=None), False),
-        (evolve(VITAL, standing=GossipStatus.LOST), False),
-        (evolve(VITAL, standing=GossipStatus.LEFT), False),
+        (evolve(VITAL, status=GossipStatus.LOST), False),
+        (evolve(VITAL, status=GossipStatus.LEFT), False),
     ],
 )
 def test_healthy_is_alive_in_contact_and_up_to_date(vital, healthy):

@@ -1,4 +1,4 @@
-"""Tests of the bootstrap, in which servers agree on one set of founders."""
+"""Tests of the bootstrap, in which servers agree on one set of initial voters."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from catalog.cluster.bootstrap import BootstrapState, InitialVoter, advance
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.cluster.operator import Admission
 from catalog.cluster.requests import MemberHealth, Role
-from catalog.errors import ProtocolError
 
 
-def known(state: BootstrapState, expect: int = 3) -> KnownAgent:
+def known(state: BootstrapState, expect: int = 3, **features: int) -> KnownAgent:
     """Return the gossip view of a server with this bootstrap state."""
     metadata = AgentMetadata(
         Role.SERVER,
@@ -23,6 +22,7 @@ def known(state: BootstrapState, expect: int = 3) -> KnownAgent:
         nonce=state.me.nonce,
         digest=state.digest,
         agreed=state.agreed,
+        features=features,
     )
     return KnownAgent(state.me.name, ("127.0.0.1", 1), MemberHealth.ALIVE, metadata)
 
@@ -93,9 +93,9 @@ def test_a_misconfiguration_is_reported_as_a_problem(others, says):
 def test_an_existing_cluster_is_joined():
     """This holds for any `bootstrap_expect`, and even if that cluster is down."""
     a, b, c, d = fresh("a", "b", "c", "d")
-    founders = [a.me, b.me, c.me]
-    one = known(evolve(a, voters=founders, agreed=True))
-    down = evolve(known(evolve(b, voters=founders, agreed=True)), health=MemberHealth.FAILED)
+    voters = [a.me, b.me, c.me]
+    one = known(evolve(a, voters=voters, agreed=True))
+    down = evolve(known(evolve(b, voters=voters, agreed=True)), health=MemberHealth.FAILED)
 
     for expect in (0, 1, 3):
         state, waits = advance(d, expect, [known(d, expect), one, down])
@@ -109,17 +109,16 @@ def test_an_existing_cluster_is_joined():
 
 
 def test_an_admitted_server_takes_part():
-    """It keeps the founders' digest permanently."""
+    """It keeps the cluster's digest permanently."""
     (d,) = fresh("d")
     member = evolve(d, admission=Admission("d1ge57", 3), agreed=True)
 
     assert (member, None) == advance(member, 0, [])
     assert ("c/d1ge57", 3) == (member.cluster_id, member.size)
-    assert member == BootstrapState.from_bytes(member.to_bytes())
 
 
 def test_a_server_that_only_joins_is_not_counted():
-    """A server that only wants to join waits, and the founders do without it."""
+    """A server that only wants to join waits, and the voters do without it."""
     a, b = fresh("a", "b")
 
     waiting, waits = advance(a, 0, [known(a, 0), known(b, 0)])
@@ -144,7 +143,7 @@ def test_a_lock_is_for_ever():
 
 
 def test_one_witness_is_enough():
-    """A founder that missed the agreement learns of it from any other founder."""
+    """A voter that missed the agreement learns of it from any other voter."""
     servers = fresh("a", "b", "c")
     seen = [known(one) for one in servers]
     a, b, _ = (advance(one, 3, seen)[0] for one in servers)
@@ -184,45 +183,30 @@ def test_no_two_agreed_sets_share_a_server(data):
         name = data.draw(st.sampled_from(visible))
         seen = [known(servers[one]) if one == name else told[one] for one in visible]
         state, _ = advance(servers[name], 3, seen)
-        servers[name] = BootstrapState.from_bytes(state.to_bytes())
+        servers[name] = state
         if data.draw(st.booleans()):  # otherwise what others see of it stays old
             told[name] = known(servers[name])
 
     agreed = {one.voters for one in servers.values() if one.agreed}
     event(f"{len(agreed)} agreed sets")
-    for founders in agreed:
-        assert 3 == len(founders)
-        for other in agreed - {founders}:
-            assert not set(founders) & set(other)
-        for founder in founders:
-            assert founders == servers[founder.name].voters
+    for voters in agreed:
+        assert 3 == len(voters)
+        for other in agreed - {voters}:
+            assert not set(voters) & set(other)
+        for voter in voters:
+            assert voters == servers[voter.name].voters
 
 
-def test_the_record_survives_the_disk():
-    """Reading inverts writing."""
-    a, b = fresh("a", "b")
-    state = evolve(a, voters=[b.me, a.me], agreed=True, seeds=("127.0.0.1:1",))
+def test_a_server_that_lacks_a_feature_is_not_counted():
+    """It says what it lacks, and so do the others until they are enough without it."""
+    a, b, c, d = fresh("a", "b", "c", "d")
+    seen = [known(a, kv=1, gpus=2), known(b, kv=1, gpus=1), known(c, kv=1)]
 
-    assert state == BootstrapState.from_bytes(state.to_bytes())
+    for one in (a, c):
+        state, waits = advance(one, 3, seen)
+        assert (one, True) == (state, waits.problem)
+        assert "c lacks the feature 'gpus'" in waits.text
 
-
-@given(
-    st.binary()
-    | st.sampled_from(
-        [
-            b"{}",
-            b'{"format": 2}',
-            b"[]",
-            b'{"format": 1}',
-            (
-                b'{"format": 1, "name": "a", '
-                b'"nonce": "n", "cluster": "c", "founders": [], "agreed": true, "seeds": [], '
-                b'"admission": ["", 3]}'
-            ),
-        ]
-    )
-)
-def test_a_damaged_record_is_refused(data):
-    """Any content raises the same error."""
-    with pytest.raises(ProtocolError):
-        BootstrapState.from_bytes(data)
+    seen.append(known(d, kv=1, gpus=1))
+    assert (a.me, b.me, d.me) == advance(a, 3, seen)[0].voters
+    assert c == advance(c, 3, seen)[0]

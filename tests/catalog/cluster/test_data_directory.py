@@ -6,6 +6,7 @@ import pytest
 from attrs import evolve
 
 from catalog.cluster.data_directory import open_data_directory
+from catalog.cluster.operator import Admission
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
 from quorum import MemoryStorage
@@ -32,7 +33,8 @@ async def test_a_nonce_is_drawn_once_and_kept(config):
 async def test_the_bootstrap_state_survives_a_restart(config):
     """The saved state also decides where the log is kept."""
     async with open_data_directory(config) as home:
-        state = evolve(home.state, voters=[home.state.me], agreed=True)
+        state = evolve(home.state, voters=[home.state.me], agreed=True, seeds=("h:1",))
+        state = evolve(state, admission=Admission("d1ge57", 3))
         await home.remember(state)
         assert isinstance(home.open_storage(), JournalStorage)
     async with open_data_directory(evolve(config, bootstrap_expect=0)) as home:
@@ -45,9 +47,10 @@ async def test_the_bootstrap_state_survives_a_restart(config):
     ("spoil", "says"),
     [
         (lambda d: (d / "bootstrap.json").write_bytes(b"{"), "is damaged"),
+        (lambda d: (d / "bootstrap.json").write_bytes(b'{"format": 1}'), "another release"),
         (lambda d: (d / "bootstrap.json").unlink(), "is missing"),
     ],
-    ids=["damaged", "missing"],
+    ids=["damaged", "older", "missing"],
 )
 async def test_a_damaged_directory_is_refused_and_unchanged(config, spoil, says):
     """A server that begins anew in it would have forgotten its votes."""
@@ -63,7 +66,7 @@ async def test_a_damaged_directory_is_refused_and_unchanged(config, spoil, says)
 
 async def test_an_empty_directory_needs_bootstrap_or_join(config):
     """A server without data must bootstrap a cluster or join one."""
-    with pytest.raises(StartError, match="how many servers found the cluster"):
+    with pytest.raises(StartError, match="how many servers start the cluster"):
         async with open_data_directory(evolve(config, bootstrap_expect=0)):
             pass
     async with open_data_directory(

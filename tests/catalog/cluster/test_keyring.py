@@ -79,7 +79,7 @@ def test_an_unsaved_key_change_is_refused(config, monkeypatch):
     def fail(*_, **__):
         raise OSError(28, "full")
 
-    monkeypatch.setattr("catalog.cluster.keyring.write_durably", fail)
+    monkeypatch.setattr("catalog.config.saved_files.write_durably", fail)
     with pytest.raises(rumor.ConfigError, match="the keys are the same as before"):
         ring.install(NEW)
     assert (OLD,) == ring.keys

@@ -7,6 +7,7 @@ import pytest
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.errors import ProtocolError
+from catalog.features.services.reconcile import node_of
 from catalog.features.services.values import Node
 
 
@@ -16,6 +17,7 @@ from catalog.features.services.values import Node
         AgentMetadata(Role.CLIENT, "dc1"),
         AgentMetadata(Role.CLIENT, "dc1", {"role": "db", "+": ""}),
         AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"}, 3, "nonce", "digest", True),
+        AgentMetadata(Role.SERVER, "dc1", features={"kv": 1, "services": 12}),
     ],
 )
 def test_metadata_round_trips(metadata):
@@ -30,6 +32,7 @@ def test_metadata_round_trips(metadata):
         {"role": "server"},
         {"role": "king", "dc": "d"},
         {"role": "server", "dc": "d", "expect": "x"},
+        {"role": "server", "dc": "d", "has": "kv:x"},
     ],
 )
 def test_foreign_metadata_is_refused(meta):
@@ -38,15 +41,14 @@ def test_foreign_metadata_is_refused(meta):
         AgentMetadata.from_meta(meta)
 
 
-def test_one_agent_is_seen_in_three_ways():
-    """The metadata yields a member for users, a catalog node, and input for reconciliation."""
+def test_one_agent_is_seen_in_two_ways():
+    """The metadata yields a member for users, and a node in the catalog."""
     said = AgentMetadata(Role.SERVER, "dc2", {"rack": "r1"})
     known = KnownAgent("a", ("10.0.0.1", 8300), MemberHealth.SUSPECT, said)
 
     assert known.to_member() == Member(
         "a", "10.0.0.1:8300", Role.SERVER, "dc2", MemberHealth.SUSPECT, {"rack": "r1"}
     )
-    assert known.to_node() == Node("a", "10.0.0.1", {"rack": "r1"}, Role.SERVER, "dc2")
-    assert known.to_view().health.alive
+    assert node_of(known) == Node("a", "10.0.0.1", {"rack": "r1"}, Role.SERVER, "dc2")
     assert known.alive
     assert known.server

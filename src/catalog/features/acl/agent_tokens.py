@@ -6,7 +6,6 @@ in `data_dir/tokens.json`, which only the agent's user can read.
 
 from __future__ import annotations
 
-import json
 import logging
 from pathlib import Path
 from typing import Final
@@ -14,11 +13,10 @@ from typing import Final
 import trio
 
 from catalog.config.access import AccessConfig
-from catalog.config.saved_files import read_saved
+from catalog.config.saved_files import SavedFile
 from catalog.errors import CatalogError
 from catalog.features.acl.requests import AgentToken, SetAgentToken
 from catalog.rpc.request import answers
-from quorumkit.durable_files import write_durably
 
 log = logging.getLogger("catalog")
 
@@ -38,8 +36,9 @@ class AgentTokens:
         }
         self._last = config.initial_management if server else ""
         """The token for a server's own work, if there is no other."""
-        self._path = None if directory is None else directory / FILE
-        self._saved = {} if self._path is None or not config.enabled else _load(self._path)
+        remedy = "delete it, and set the tokens again"
+        self._file = SavedFile(directory, FILE, dict[str, str], remedy)
+        self._saved = (self._file.load() or {}) if config.enabled else {}
         if config.enabled and self.default:
             log.warning(
                 "HTTP and DNS clients without a token have the permissions of the default token; "
@@ -74,24 +73,13 @@ class AgentTokens:
     async def set(self, request: SetAgentToken) -> None:
         """Replace a token, and save it; raise `CatalogError` if it cannot be saved."""
         self._saved[request.purpose.value] = request.secret
-        if self._path is None:
+        if self._file.directory is None:
             log.warning("this agent has no data_dir: its tokens are lost when it stops")
             return
-        data = json.dumps(self._saved, sort_keys=True).encode()
         try:
-            await trio.to_thread.run_sync(_save, self._path, data)
+            await trio.to_thread.run_sync(self._file.save, dict(self._saved))
         except OSError as error:
             raise CatalogError(
-                f"{self._path} cannot be written: {error}. The token is in use until this agent "
+                f"{self._file} cannot be written: {error}. The token is in use until this agent "
                 f"stops: correct the cause, and set it again"
             ) from error
-
-
-def _save(path: Path, data: bytes) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    write_durably(path, data, mode=0o600)
-
-
-def _load(path: Path) -> dict[str, str]:
-    found = read_saved(path, json.loads, "delete it, and set the tokens again") or {}
-    return {str(purpose): str(secret) for purpose, secret in found.items()}

@@ -19,7 +19,7 @@ from attrs import frozen
 import rumor
 from catalog.cluster.members import KnownAgents
 from catalog.config.agent import AgentConfig
-from catalog.features.services.reconcile import ALIVE, SERVERS
+from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
 from catalog.rpc.codec import loads
 from catalog.state.reads import Topic
@@ -135,7 +135,7 @@ class GossipView:
     def _node(self, name: str) -> Node | None:
         self._agents.read()
         try:
-            return self._agents.known[name].to_node()
+            return node_of(self._agents.known[name])
         except (KeyError, TypeError, ValueError):
             return None  # its metadata is not that of an agent
 

@@ -21,6 +21,7 @@ from typing import Final, assert_never
 
 from attrs import evolve, frozen
 
+from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.values import CheckState, Node, NodeView, Service
@@ -55,6 +56,14 @@ class MemberView:
     def service(self) -> Service | None:
         """The service that the catalog should have for a server; `None` for a client."""
         return Service(SERVERS, port=self.port) if self.node.role is Role.SERVER else None
+
+
+def node_of(agent: KnownAgent) -> Node:
+    """Return an agent's node in the catalog; raise `ValueError` for invalid metadata."""
+    data, host = agent.metadata, agent.address[0]
+    wan = data.wan.rpartition(":")[0].strip("[]")
+    tagged = {} if wan in ("", host) else {"wan": wan}
+    return Node(agent.name, host, data.meta, data.role, data.datacenter, data.node_id, tagged)
 
 
 def reconcile(

@@ -14,7 +14,7 @@ from attrs import Factory, define
 from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.features.services.protection import Guard
-from catalog.features.services.reconcile import MemberView, reconcile
+from catalog.features.services.reconcile import MemberView, node_of, reconcile
 from catalog.rpc.codec import encode
 from catalog.store.replica import Replica
 from catalog.values.commands import DeregisterNode, Operation, batches
@@ -81,7 +81,7 @@ class Reconciler:
             if self._agents.cluster.is_foreign(known):
                 continue
             try:
-                members[name] = known.to_view()
+                members[name] = MemberView(node_of(known), known.health, known.address[1])
             except (TypeError, ValueError) as error:
                 log.warning("ignoring member %r: its metadata is invalid: %s", name, error)
         return members

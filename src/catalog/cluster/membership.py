@@ -1,0 +1,223 @@
+"""An agent's membership in its cluster: gossip, joining, the bootstrap of Raft, and leaving.
+
+It does not know what the servers replicate. Any `quorum.Server` can use it:
+
+    async with open_membership(config, network, home, features={}, random=random) as membership:
+        await membership.join()
+        raft = await membership.bootstrap(print)
+        async with open_server(name, machine, storage=raft.storage, links=raft.links) as server:
+            await Autopilot(server, membership.agents, raft.state, AutopilotConfig).run()
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from functools import cache
+from importlib.metadata import PackageNotFoundError, version
+from random import Random
+from typing import Final
+from uuid import uuid4
+
+import trio
+from attrs import Factory, evolve, frozen
+
+import quorum
+import rumor
+from catalog.cluster.bootstrap import BootstrapState
+from catalog.cluster.bootstrap_task import BootstrapTask, follow_servers, wait_removed
+from catalog.cluster.data_directory import DataDirectory
+from catalog.cluster.join import join_cluster, other_datacenter
+from catalog.cluster.keyring import load_keyring
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.metadata import AgentMetadata
+from catalog.cluster.raft_cluster import RaftCluster
+from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
+from catalog.cluster.unique_name import UniqueName
+from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig, format_address
+from catalog.errors import Unavailable
+from catalog.rpc.network import Network
+from catalog.rpc.request import answers
+from quorumkit.nursery import background_tasks
+
+REMOVAL_SECONDS_MAX: Final = 5.0
+"""Limit for the wait of a server that leaves, until the others have removed it."""
+
+
+@frozen
+class RaftSetup:
+    """What a server needs to take part in Raft."""
+
+    state: BootstrapState
+    storage: quorum.Storage
+    links: quorum.Link
+
+
+@frozen(eq=False)
+class Membership:
+    """A member of the gossip pool of a data centre; opened by `open_membership`."""
+
+    config: AgentConfig
+    gossip: rumor.Agent
+    agents: KnownAgents
+    _network: Network
+    _home: DataDirectory
+    _nursery: trio.Nursery
+    unique_name: UniqueName = Factory(
+        lambda self: UniqueName(self.gossip, self._network.connections, uuid4().hex),
+        takes_self=True,
+    )
+
+    async def join(self, discover: rumor.Discovery | None = None) -> None:
+        """Join the other agents, and keep `agents` up to date from now on.
+
+        Raises:
+            StartError: no address in `config.join` answers, or another agent has this name.
+
+        """
+        connections = self._network.connections
+        await join_cluster(self.config, self.gossip, connections, self._home.state, discover)
+        await self.unique_name.check()
+        self.agents.read()
+        self._nursery.start_soon(self.agents.run)
+        self._nursery.start_soon(self.unique_name.run)
+
+    async def bootstrap(self, waiting: Callable[[str], None]) -> RaftSetup:
+        """Bootstrap a cluster with other servers, or be admitted to one, however long that takes.
+
+        `waiting` is called with a description of what the server waits for.
+        """
+        config, home, network = self.config, self._home, self._network
+        task = BootstrapTask(config, home, self.gossip, self.agents, network.connections)
+        state = await task.run(waiting)
+        links = network.open_links(state.cluster_id)
+        self._nursery.start_soon(follow_servers, config.name, home, self.agents, links)
+        return RaftSetup(state, home.open_storage(), links)
+
+    async def leave(self, *, voter: bool) -> None:
+        """Tell the others that this agent is gone; a `voter` stays until they have removed it."""
+        await self.gossip.leave()
+        if voter:
+            with trio.move_on_after(REMOVAL_SECONDS_MAX):
+                await wait_removed(self.config.name, self.agents, self._network.connections)
+
+    def describe(self, server: quorum.Server | None) -> AgentInfo:
+        """Return a summary of this agent, and of its Raft server if one runs."""
+        config, known = self.config, self.agents.known
+        info = AgentInfo(
+            name=config.name,
+            agent=Role.SERVER if config.server else Role.CLIENT,
+            address=format_address(self.gossip.address),
+            datacenter=config.datacenter,
+            cluster=config.cluster,
+            version=_version(),
+            members=sum(one.alive for one in known.values()),
+            instance=self.unique_name.instance,
+            uptime=self.unique_name.uptime,
+        )
+        if server is None:
+            return info
+        statistics = server.statistics()
+        return evolve(
+            info,
+            epoch=self._home.state.digest,
+            role=statistics.role.value,
+            term=statistics.term,
+            leader=statistics.leader,
+            commit_index=statistics.commit,
+            applied_index=server.applied_index,
+            last_index=statistics.last_index,
+            snapshot_index=statistics.snapshot_index,
+            peers={
+                name: format_address(known[name].address) if name in known else ""
+                for name in statistics.members.everyone
+            },
+        )
+
+    # Requests.
+
+    @answers(Members)
+    async def _members(self, _request: Members) -> tuple[Member, ...]:
+        return tuple(known.to_member() for known in self.agents.known.values())
+
+    @answers(JoinGossip)
+    async def _join_gossip(self, request: JoinGossip) -> int:
+        try:
+            return await self.gossip.join(request.addresses)
+        except rumor.JoinFailed as error:
+            text = await other_datacenter(self.config, self._network.connections, request.addresses)
+            raise Unavailable(text or str(error)) from error
+
+    @answers(ForceLeave)
+    async def _force_leave(self, request: ForceLeave) -> None:
+        try:
+            await self.gossip.dismiss(request.name)
+        except rumor.AgentClosed as error:
+            raise Unavailable(str(error)) from error
+
+
+@asynccontextmanager
+async def open_membership(
+    config: AgentConfig,
+    network: Network,
+    home: DataDirectory,
+    *,
+    features: Mapping[str, int],
+    random: Random,
+) -> AsyncIterator[Membership]:
+    """Run an agent's gossip until the block ends; it knows no others before `Membership.join`.
+
+    Args:
+        config: its settings.
+        network: its transports.
+        home: its disk.
+        features: what a server can replicate, each with the highest version that it supports.
+        random: the source of all random decisions.
+
+    Raises:
+        StartError: gossip cannot run with these settings.
+        AgentFailed: an agent that started earlier has the same name; the block was cancelled.
+
+    """
+    async with (
+        network.open_gossip(
+            config.name,
+            meta=_metadata(config, home.state, features).to_meta(),
+            config=config.gossip,
+            cluster=config.pool,
+            cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
+            keyring=load_keyring(config),
+            random=Random(random.getrandbits(64)),
+        ) as gossip,
+        background_tasks() as nursery,
+    ):
+        agents = KnownAgents(gossip, RaftCluster(config))
+        yield Membership(config, gossip, agents, network, home, nursery)
+
+
+def _metadata(
+    config: AgentConfig, state: BootstrapState, features: Mapping[str, int]
+) -> AgentMetadata:
+    """Return the metadata that an agent publishes by gossip."""
+    if not config.server:
+        return AgentMetadata(Role.CLIENT, config.datacenter, config.meta, node_id=config.node_id)
+    return AgentMetadata(
+        Role.SERVER,
+        config.datacenter,
+        config.meta,
+        expect=config.bootstrap_expect,
+        nonce=state.me.nonce,
+        digest=state.digest,
+        agreed=state.agreed,
+        wan=config.advertise_wan or "",
+        node_id=config.node_id,
+        features=features,
+    )
+
+
+@cache  # it reads files, and clients ask regularly
+def _version() -> str:
+    try:
+        return version("quorumkit")
+    except PackageNotFoundError:
+        return "unknown"

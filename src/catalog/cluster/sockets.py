@@ -1,0 +1,140 @@
+"""The network of an agent on this machine: one port for gossip, Raft and requests."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+from attrs import define
+
+import quorum
+import rumor
+from catalog.cluster.raft_tls import ServersOnly
+from catalog.config.agent import Address, AgentConfig, parse_address
+from catalog.config.tls import Trust, server_role
+from catalog.errors import ProtocolError, StartError
+from catalog.limits import WILDCARDS
+from catalog.rpc.connections import Connections, open_connections
+from catalog.rpc.frames import MAGIC, Hello
+from catalog.rpc.listener import SharedListener, open_listener
+from catalog.rpc.serving import Answer, Serving
+from catalog.wan.names import certified, wan_name
+from quorum.net.tcp import MAGIC as QUORUM_MAGIC
+from quorumkit.nursery import background_tasks
+from rumor.wire.codec import MAGIC as RUMOR_MAGIC
+
+
+@define(eq=False, kw_only=True)
+class SocketNetwork:
+    """One port for all protocols, TCP and UDP; see `catalog.rpc.network`."""
+
+    listener: SharedListener
+    address: Address
+    """The address at which others reach this agent."""
+    connections: Connections
+    serving: Serving
+    config: AgentConfig
+    trust: Trust | None
+    gossip: rumor.Agent | None = None
+
+    @property
+    def incoming(self) -> int:
+        """See `Network.incoming`."""
+        return self.serving.connections
+
+    @property
+    def waiting(self) -> int:
+        """See `Network.waiting`."""
+        return self.serving.waiting
+
+    @asynccontextmanager
+    async def open_gossip(self, name: str, **settings: Any) -> AsyncIterator[rumor.Agent]:
+        """See `Network.open_gossip`."""
+        try:
+            async with rumor.open_agent(
+                name,
+                bind=self.listener.address,
+                advertise=self.address,
+                listener=self.listener.protocol(RUMOR_MAGIC),
+                **settings,
+            ) as self.gossip:
+                yield self.gossip
+        except (rumor.ConfigError, rumor.MetaTooLarge) as error:
+            raise StartError(str(error)) from error
+
+    def names_at(self, address: Address) -> list[str]:
+        """Return the names of the members that gossip knows at an address."""
+        members = {} if self.gossip is None else self.gossip.members
+        return [name for name, member in members.items() if member.address == address]
+
+    def open_links(self, cluster_id: str) -> quorum.TcpLinks:
+        """See `Network.open_links`."""
+        config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
+        listener.ready.set()
+        role = server_role(config.datacenter)
+        tls = None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, role=role)
+        return quorum.TcpLinks(
+            config.name, cluster_id, listener=listener, config=config.raft, tls=tls
+        )
+
+    async def serve(self, answer: Answer) -> None:
+        """See `Network.serve`."""
+        await self.serving.run(self.listener.protocol(MAGIC), answer)
+
+
+@asynccontextmanager
+async def open_network(
+    config: AgentConfig, trust: Trust | None, wan: str | None = None
+) -> AsyncIterator[SocketNetwork]:
+    """Open the port for this data centre and for users, or the one at `wan` for other servers."""
+    name = wan_name(config.name, config.datacenter) if wan else config.name
+    cluster = config.pool_wan if wan else config.cluster
+    raft = () if wan else (QUORUM_MAGIC,)
+    bind = parse_address(wan or config.bind)
+
+    def lan_claims(_address: Address, hello: Hello) -> Sequence[str]:
+        """Agents send requests to servers, and to another agent that uses their own name."""
+        return config.certificate_names if hello.name == name else (server_role(config.datacenter),)
+
+    def wan_claims(address: Address, hello: Hello) -> Sequence[str]:
+        """Between data centres both ends prove their names, and that they are servers."""
+        expected = network.names_at(address)
+        if hello.name not in expected:
+            raise ProtocolError(f"{hello.name[:130]!r} is there, not {' or '.join(expected)}")
+        return certified(hello.name)
+
+    async with (
+        open_listener(bind, (MAGIC, RUMOR_MAGIC, *raft), later=raft) as listener,
+        open_connections(
+            cluster=cluster,
+            name=name,
+            trust=trust,
+            claims=wan_claims if wan else lan_claims,
+            source=listener.address[0] if wan and listener.address[0] not in WILDCARDS else None,
+        ) as connections,
+        background_tasks() as nursery,
+    ):
+        nursery.start_soon(listener.run)
+        network = SocketNetwork(
+            listener=listener,
+            address=_advertised(listener, config.advertise_wan if wan else config.advertise),
+            connections=connections,
+            serving=Serving(
+                cluster=cluster,
+                name=name,
+                datacenter=config.datacenter,
+                trust=trust,
+                claims=(lambda hello: certified(hello.name)) if wan else None,
+                per_host_max=config.connections_per_host_max,
+            ),
+            config=config,
+            trust=trust,
+        )
+        yield network
+
+
+def _advertised(listener: SharedListener, address: str | None) -> Address:
+    """Return the address for others; port 0 stands for the one at which the agent listens."""
+    host, port = listener.address if address is None else parse_address(address)
+    return host, port or listener.address[1]
