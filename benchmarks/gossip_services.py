@@ -44,7 +44,7 @@ async def serve(name: str, join: list[str], pipe: Connection) -> None:
 
     async def observe(agent: Agent) -> None:
         nonlocal last
-        async with agent.parts.gossip.subscribe() as events:
+        async with agent.node.gossip.subscribe() as events:
             async for event in events:
                 if isinstance(event, rumor.RecordChanged):
                     last = time.monotonic()

@@ -12,17 +12,13 @@ it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import cached_property
-from typing import Any, TypeVar
+from typing import TypeVar
 from uuid import uuid4
 
-import attrs
-
-from catalog.cluster.requests import AgentInfo, Info, Member, Members
+from catalog.client import Scoped
 from catalog.contexts import ContextManagers
 from catalog.errors import Refused
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
-from catalog.features.gossip_services.mixed import MixedTransport
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.values import FencingToken, KeyValue
 from catalog.features.local.requests import (
@@ -42,9 +38,7 @@ from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.requests import RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.requests.writes import Write
-from catalog.rpc.request import Request
 from catalog.store.query import WAIT_SECONDS_MAX, Consistency
-from catalog.unchecked import replaced
 from catalog.values.commands import (
     Acquire,
     Command,
@@ -57,7 +51,6 @@ from catalog.values.commands import (
     Transaction,
 )
 from catalog.values.results import Applied
-from catalog.watch.multiplexer import Direct, Transport
 
 T = TypeVar("T")
 
@@ -78,11 +71,11 @@ class Catalog(ContextManagers):
         Methods that concern the agent itself, such as `register`, raise `ValueError`. All others
         raise `NoPath` if no server there is known or can be reached.
         """
-        return Scoped(self, datacenter=datacenter)
+        return ScopedCatalog(self, datacenter=datacenter)
 
     def with_token(self, secret: str) -> Catalog:
         """Return the same catalog for the holder of an access token, see docs/access-control.md."""
-        return Scoped(self, acl_token=secret)
+        return ScopedCatalog(self, acl_token=secret)
 
     # Services.
 
@@ -99,7 +92,7 @@ class Catalog(ContextManagers):
                 `data_dir`. By default true if the agent runs in another process.
 
         """
-        return await self.ask(Register(service, keep=self.IS_REMOTE if keep is None else keep))
+        return await self.ask(Register(service, keep=self.is_remote if keep is None else keep))
 
     async def deregister(self, service_id: str) -> int:
         """Remove a service; if the catalog cannot be written now, that happens later.
@@ -365,18 +358,6 @@ class Catalog(ContextManagers):
         """
         return (await self._apply(Release(key, value, session, flags=flags))).index
 
-    # Agents.
-
-    async def members(self) -> tuple[Member, ...]:
-        """Return all agents that this one knows by gossip, including itself, sorted by name."""
-        return await self.ask(Members())
-
-    async def info(self) -> dict[str, Any]:
-        """Return a summary of the agent: the fields of `AgentInfo`, as JSON values."""
-        info: AgentInfo = await self.ask(Info())
-        fields = attrs.asdict(info, recurse=False)
-        return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
-
     # Events.
 
     async def fire_event(
@@ -406,28 +387,9 @@ class Catalog(ContextManagers):
         return applied
 
 
-class Scoped(Catalog):
-    """A catalog that adds a data centre or a token to each request.
+class ScopedCatalog(Scoped, Catalog):
+    """The methods of `Catalog` for a registry that has the standard features."""
 
-    Its subscriptions are not multiplexed.
-    """
 
-    def __init__(self, here: Catalog, **fields: str) -> None:
-        Request(**fields)  # raises an error for invalid names
-        self._here = here
-        self._fields = fields
-        self.IS_REMOTE = here.IS_REMOTE
-        self._nursery = here._nursery  # noqa: SLF001 - a catalog's own
-        self._random = here._random  # noqa: SLF001
-
-    async def ask(self, request: Request[T]) -> T:
-        """See `Catalog.ask`."""
-        answer: T = await self._here.ask(replaced(request, **self._fields))
-        return answer
-
-    async def _wait_restart(self) -> None:
-        await self._here._wait_restart()  # noqa: SLF001
-
-    @cached_property
-    def _transport(self) -> Transport:
-        return MixedTransport(Direct(self.ask), self.ask, self._nursery)
+class Client(ScopedCatalog):
+    """A connection to an agent in another process; made by `connect`."""

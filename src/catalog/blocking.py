@@ -19,12 +19,12 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar
 
-from catalog import agent, api
+from catalog import agent, api, client, node, remote, standard
 from catalog import open as opening
 from catalog.features.sessions import locks
 from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
-from catalog.rpc import remote as client
 from catalog.rpc.request import Request
+from catalog.store.query import Read
 from catalog.watch.subscriptions import Following
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_threads import (
@@ -42,16 +42,21 @@ __all__ = [
     "Catalog",
     "Held",
     "LiveSession",
+    "Registry",
+    "RunningNode",
     "Subscription",
     "connect",
+    "connect_node",
     "fail_after",
     "open_catalog",
+    "open_node",
     "within",
 ]
 
 T = TypeVar("T")
 V = TypeVar("V")
 C = TypeVar("C")
+R = TypeVar("R", bound=client.Registry)
 
 
 class Held(HeldFacade[ThreadCallers]):
@@ -89,15 +94,59 @@ class Subscription(ThreadIterator[V | C], Generic[V, C]):
         return self._following.connected
 
 
-class Catalog(Facade[ThreadCallers, api.Catalog]):
-    """The methods of `catalog.Catalog`; made by `connect`.
+class Registry(Facade[ThreadCallers, R]):
+    """The methods of `catalog.Registry`; made by `connect_node`.
 
     They raise the same errors, and `NoServers` once the connection has ended.
     """
 
     def ask(self, request: Request[T]) -> T:
-        """See `catalog.Catalog.ask`."""
+        """See `catalog.Registry.ask`."""
         return self.callers.run(lambda: self.inner.ask(request))
+
+    def do(self, command: Any) -> Any:
+        """See `catalog.Registry.do`."""
+        return self.callers.run(lambda: self.inner.do(command))
+
+    def read(self, query: Read[T]) -> T:
+        """See `catalog.Registry.read`."""
+        return self.callers.run(lambda: self.inner.read(query), writes=False)
+
+    def watch(self, query: Read[T]) -> ThreadIterator[T]:
+        """See `catalog.Registry.watch`."""
+        return ThreadIterator(self.callers, self.inner.watch(query))
+
+    def at(self, datacenter: str) -> Registry[Any]:
+        """See `catalog.Registry.at`."""
+        return Registry(self.callers, self.inner.at(datacenter))
+
+    def with_token(self, secret: str) -> Registry[Any]:
+        """See `catalog.Registry.with_token`."""
+        return Registry(self.callers, self.inner.with_token(secret))
+
+    members = blocking(client.Registry.members)
+    info = blocking(client.Registry.info)
+
+
+class RunningNode(Registry[node.RunningNode]):
+    """A node in this process; see `catalog.RunningNode`. Made by `open_node`."""
+
+    @property
+    def name(self) -> str:
+        """See `catalog.RunningNode.name`."""
+        return self.inner.name
+
+    @property
+    def address(self) -> str:
+        """See `catalog.RunningNode.address`."""
+        return self.inner.address
+
+    wait_leader = blocking(node.RunningNode.wait_leader)
+    leave = blocking(node.RunningNode.leave)
+
+
+class Catalog(Registry[api.Catalog]):
+    """The methods of `catalog.Catalog`; made by `connect`."""
 
     def at(self, datacenter: str) -> Catalog:
         """See `catalog.Catalog.at`."""
@@ -132,8 +181,6 @@ class Catalog(Facade[ThreadCallers, api.Catalog]):
     acquire = blocking(api.Catalog.acquire)
     release = blocking(api.Catalog.release)
     leader = blocking(api.Catalog.leader)
-    members = blocking(api.Catalog.members)
-    info = blocking(api.Catalog.info)
     events = blocking(api.Catalog.events)
     fire_event = blocking(api.Catalog.fire_event)
 
@@ -172,5 +219,7 @@ class Agent(Catalog):
         self.callers.run(self._agent.leave)
 
 
-connect = opener(client.connect, Catalog, ended)
-open_catalog = opener(opening.open_catalog, Agent, ended)
+connect_node = opener(remote.connect_node, Registry, ended)
+open_node = opener(opening.open_node, RunningNode, ended)
+connect = opener(standard.connect, Catalog, ended)
+open_catalog = opener(standard.open_catalog, Agent, ended)

@@ -12,17 +12,16 @@ seconds. A session or lock that is lost earlier cancels its block and raises `Se
 from __future__ import annotations
 
 import logging
-from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import cached_property, partial
-from random import Random
 from time import time_ns
-from typing import TypedDict, TypeVar, Unpack
+from typing import TypedDict, Unpack
 from uuid import uuid4
 
 import trio
 
+from catalog.client import Registry
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
 from catalog.features.gossip_services.mixed import MixedTransport
 from catalog.features.kv.queries import Get
@@ -30,16 +29,14 @@ from catalog.features.local.requests import Deregister, Register
 from catalog.features.services.values import Service
 from catalog.features.sessions.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.sessions.values import Behaviour, Session
-from catalog.rpc.request import Request
 from catalog.store.query import Consistency
 from catalog.watch.background import background_task
-from catalog.watch.multiplexer import Multiplexer, Transport
+from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
 from quorumkit.backoff import pauses
 
 log = logging.getLogger("catalog")
 
-T = TypeVar("T")
 
 DEREGISTER_SECONDS = 2.0
 """The timeout for deregistering at the end of `registered`. The agent then continues alone."""
@@ -58,28 +55,14 @@ class SessionSettings(TypedDict, total=False):
     service_checks: Sequence[str]
 
 
-class ContextManagers(ABC):
+class ContextManagers(Registry):
     """The context managers of a `Catalog`."""
-
-    _nursery: trio.Nursery
-    """The nursery for the tasks that belong to blocks."""
-    _random: Random
-    IS_REMOTE: bool = True
-    """True if this process can go on while its agent is restarted. The agent then keeps the
-    registrations of this process on its disk."""
-
-    @abstractmethod
-    async def ask(self, request: Request[T]) -> T:
-        """Send a request, and return the result."""
 
     @cached_property
     def _transport(self) -> Transport:
         """Carries the requests of all subscriptions."""
-        return MixedTransport(Multiplexer(self.ask, self._nursery), self.ask, self._nursery)
-
-    async def _wait_restart(self) -> None:
-        """Wait until the agent has been restarted, and has perhaps lost what was registered."""
-        await trio.sleep_forever()
+        raft = Multiplexer(self.ask, self.nursery) if self.multiplexed else Direct(self.ask)
+        return MixedTransport(raft, self.ask, self.nursery)
 
     def subscribe(self, name: str) -> Subscribing[Subscription]:
         """Follow a service: first all its instances, then each change.
@@ -92,8 +75,8 @@ class ContextManagers(ABC):
         then `web.view` still answers, and `web.age` says how old it is. No block is needed for the
         changes alone: `async for news in catalog.subscribe("web")`.
         """
-        one = Subscription(name, self._transport, random=self._random)
-        return Subscribing(one, self._nursery)
+        one = Subscription(name, self._transport, random=self.random)
+        return Subscribing(one, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
         """Follow the keys under a prefix: first all of them, then each change.
@@ -105,8 +88,8 @@ class ContextManagers(ABC):
         After a lost connection it continues without a gap. Of several changes of a key since the
         last answer only the last one is reported.
         """
-        one = KeySubscription(prefix, self._transport, random=self._random)
-        return Subscribing(one, self._nursery)
+        one = KeySubscription(prefix, self._transport, random=self.random)
+        return Subscribing(one, self.nursery)
 
     @asynccontextmanager
     async def registered(self, service: Service) -> AsyncIterator[int]:
@@ -119,7 +102,7 @@ class ContextManagers(ABC):
         registered: a TTL check with `deregister_critical_after` removes it.
         """
         owner = f"{time_ns():020}-{uuid4().hex[:8]}"
-        request = Register(service, keep=self.IS_REMOTE, owner=owner)
+        request = Register(service, keep=self.is_remote, owner=owner)
         try:
             index = await self.ask(request)
         except ValueError:
@@ -128,7 +111,7 @@ class ContextManagers(ABC):
             await self._deregister(service.id, owner)  # the agent may have it, and would keep it
             raise
         try:
-            async with background_task(self._nursery, partial(self._register_again, request)):
+            async with background_task(self.nursery, partial(self._register_again, request)):
                 yield index
         finally:
             await self._deregister(service.id, owner)
@@ -136,8 +119,8 @@ class ContextManagers(ABC):
     async def _register_again(self, request: Register) -> None:
         """Repeat a registration after each restart of the agent."""
         while True:
-            await self._wait_restart()
-            pause = pauses(*REGISTER_PAUSE_SECONDS, self._random)
+            await self.wait_restart()
+            pause = pauses(*REGISTER_PAUSE_SECONDS, self.random)
             while True:
                 try:
                     await self.ask(request)
@@ -183,7 +166,7 @@ class ContextManagers(ABC):
         wanted = Session(
             str(uuid4()), "?", name, behaviour, ttl, lock_delay, service_checks=service_checks
         )
-        return open_session(ClientContext(self.ask, self._nursery, self._random), wanted)
+        return open_session(ClientContext(self.ask, self.nursery, self.random), wanted)
 
     @asynccontextmanager
     async def lock(

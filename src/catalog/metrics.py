@@ -18,8 +18,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 import quorum
-from catalog.features.services.checks import Status
-from catalog.statistics import AgentStatistics
+from catalog.statistics import NodeStatistics
 from quorum.metrics import ServerCollector
 from quorumkit.metrics import collected
 from rumor.metrics import families
@@ -28,17 +27,17 @@ LABELS: Final = ("agent",)
 
 
 class Monitored(Protocol):
-    """The part of `catalog.Agent` that metrics are read from."""
+    """The part of `catalog.Agent` and `catalog.RunningNode` that metrics are read from."""
 
     @property
     def name(self) -> str:
         """The name of the agent."""
 
     @property
-    def server(self) -> quorum.Server | None:
-        """Its Raft server."""
+    def raft(self) -> quorum.Server | None:
+        """Its Raft server, once it runs."""
 
-    def statistics(self) -> AgentStatistics:
+    def statistics(self) -> NodeStatistics:
         """Return its numbers."""
 
 
@@ -55,8 +54,8 @@ class AgentCollector(Collector):
         yield from families(self._agent.name, statistics.gossip, prefix="catalog_")
         if statistics.gossip_wan is not None:
             yield from families(self._agent.name, statistics.gossip_wan, prefix="catalog_wan_")
-        if self._agent.server is not None:
-            yield from ServerCollector(self._agent.server).collect()
+        if self._agent.raft is not None:
+            yield from ServerCollector(self._agent.raft).collect()
 
 
 @contextmanager
@@ -73,14 +72,14 @@ def exposition(agent: Monitored) -> str:
         return generate_latest(registry).decode()
 
 
-def _of_agent(name: str, statistics: AgentStatistics) -> Iterator[Metric]:
-    yield _gauge("services", "Services registered on this node.", name, statistics.services)
-    checks = GaugeMetricFamily(
-        "catalog_checks", "Checks of this node by status.", labels=(*LABELS, "status")
-    )
-    for status in Status:
-        checks.add_metric((name, status.value), statistics.checks.get(status, 0))
-    yield checks
+def _of_agent(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
+    by_name: dict[str, GaugeMetricFamily] = {}
+    for one in statistics.gauges:
+        family = GaugeMetricFamily(
+            f"catalog_{one.name}", one.description, labels=(*LABELS, *one.labels)
+        )
+        by_name.setdefault(one.name, family).add_metric((name, *one.labels.values()), one.value)
+    yield from by_name.values()
     yield _gauge(
         "connections", "Connections of agents and users to this one.", name, statistics.connections
     )

@@ -1,4 +1,4 @@
-"""Opening an agent on this machine: `catalog.compose` with sockets, TLS and files."""
+"""Opening a node on this machine: `catalog.compose` with sockets, TLS and files."""
 
 from __future__ import annotations
 
@@ -10,33 +10,43 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from attrs import evolve
 
 import rumor
-from catalog.agent import Agent
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.sockets import open_network
 from catalog.compose import compose
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings
+from catalog.feature import Feature
+from catalog.node import Reloader, RunningNode
 
 log = logging.getLogger("catalog")
 
 
 @asynccontextmanager
-async def open_catalog(
-    config: AgentConfig, *, discover: rumor.Discovery | None = None
-) -> AsyncIterator[Agent]:
-    """Run an agent until the block ends.
+async def open_node(
+    config: AgentConfig,
+    *features: Feature,
+    discover: rumor.Discovery | None = None,
+    reload: Reloader | None = None,
+) -> AsyncIterator[RunningNode]:
+    """Run a member of a cluster with these features until the block ends.
 
     A server is ready before its cluster has formed: requests are held for `config.hold` seconds.
-    Use `Agent.wait_leader` to wait for longer.
+    Use `RunningNode.wait_leader` to wait for longer.
 
-    `discover` is an async function that returns more addresses to join, for example from the API of
-    a cloud. It is called at each attempt.
+    Args:
+        config: the settings; they say whether the node is a server, and where it finds the others.
+        features: what the registry offers, each one after those that it uses.
+        discover: an async function that returns more addresses to join, for example from the API
+            of a cloud. It is called at each attempt.
+        reload: an async function that reads the program's configuration again (`catalog reload`),
+            and returns a line for each change.
 
     Raises:
-        StartError: the agent cannot start: its port is in use, its directory belongs to another
-            agent or cluster, or no address in `join` answers.
-        AgentFailed: the agent had to stop; the block was cancelled.
+        ConfigError: the features do not fit each other or the settings.
+        StartError: the node cannot start: its port is in use, its directory belongs to another
+            node or cluster, or no address in `join` answers.
+        AgentFailed: the node had to stop; the block was cancelled.
 
     """
     config = with_node_id(config)
@@ -50,7 +60,15 @@ async def open_catalog(
         if config.bind_wan is not None:
             wan = await stack.enter_async_context(open_network(config, trust, config.bind_wan))
             config = evolve(config, advertise_wan=format_address(wan.address))
-        agent = compose(
-            config, network, home, wan=wan, trust=trust, discover=discover, wall_clock=time.time
+        node = compose(
+            config,
+            features,
+            network,
+            home,
+            wan=wan,
+            trust=trust,
+            discover=discover,
+            reload=reload,
+            wall_clock=time.time,
         )
-        yield await stack.enter_async_context(agent)
+        yield await stack.enter_async_context(node)

@@ -18,8 +18,8 @@ class Agent(ContextManagers):
     """Records its requests, and fails on demand."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
-        self._random = Random(1)
-        self._nursery = nursery
+        self.random = Random(1)
+        self.nursery = nursery
         self.restarted = trio.Event()
         self.asked: list[object] = []
         self.owners: list[str] = []
@@ -36,7 +36,7 @@ class Agent(ContextManagers):
             raise self.failures[type(request)]
         return 1
 
-    async def _wait_restart(self) -> None:
+    async def wait_restart(self) -> None:
         await self.restarted.wait()
         self.restarted = trio.Event()
 

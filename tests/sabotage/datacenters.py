@@ -9,7 +9,7 @@ import trio
 from attrs import evolve
 
 from catalog import agent
-from catalog.api import Scoped
+from catalog.client import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
 from catalog.features.kv.queries import Get
@@ -65,7 +65,7 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
 
     async def sabotaged(catalog: Any, request: Any) -> Any:
         if isinstance(request, Follow | FollowKeys) and request.after is not None:
-            return await catalog._here.ask(request)
+            return await catalog._inner.ask(request)
         return await ask(catalog, request)
 
     patch.setattr(Scoped, "ask", sabotaged)

@@ -27,7 +27,7 @@ class Admission:
     """The number of servers that bootstrapped the cluster."""
 
 
-@request(Answerer.LEADER, any_datacenter=False, needs=OPEN)
+@request(Answerer.LEADER, any_datacenter=False, from_servers=True, needs=OPEN)
 @frozen
 class AddServer(Request[Admission]):
     """Admit a server as a learner with an empty log; sent by the server itself.

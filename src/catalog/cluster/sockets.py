@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -18,6 +18,7 @@ from catalog.limits import WILDCARDS
 from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
+from catalog.rpc.request import Request
 from catalog.rpc.serving import Answer, Serving
 from catalog.wan.names import certified, wan_name
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
@@ -78,9 +79,9 @@ class SocketNetwork:
             config.name, cluster_id, listener=listener, config=config.raft, tls=tls
         )
 
-    async def serve(self, answer: Answer) -> None:
+    async def serve(self, answer: Answer, kinds: Iterable[type[Request[Any]]]) -> None:
         """See `Network.serve`."""
-        await self.serving.run(self.listener.protocol(MAGIC), answer)
+        await self.serving.run(self.listener.protocol(MAGIC), answer, kinds)
 
 
 @asynccontextmanager

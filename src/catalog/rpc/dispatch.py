@@ -2,72 +2,67 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Protocol, TypeVar
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeAlias
 
-from catalog.features.services.queries import Lookup
-from catalog.features.services.values import View
-from catalog.rpc.codec import unpacked
 from catalog.rpc.forward import Route
-from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Request
-from catalog.store.query import Reply
+from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Handlers, Request
 from catalog.unchecked import replaced
 
-T = TypeVar("T")
-
-PATH_CHARS_MAX = 200
+PATH_CHARS_MAX: Final = 200
 """Length of `Request.forwarded_for`: five IPv6 addresses."""
 
-
-class Cache(Protocol):
-    """Answers lookups that accept a cached result (`Lookup.max_age`)."""
-
-    async def lookup(self, request: Lookup) -> Reply[View]:
-        """Return the cached instances, or ask a server."""
+Middleware: TypeAlias = Callable[[type[Request[Any]], Handler], Handler]
+"""Takes a type of request and its route; returns the route, or a handler that wraps it."""
 
 
 class Dispatcher:
-    """Sends each request where its declaration in `catalog.requests` says."""
+    """Sends each request where its declaration says."""
 
-    def __init__(self, datacenter: str, *, servers: Route, wan: Route) -> None:
-        self.handlers: Mapping[type[Request[Any]], Handler] = {}
-        """For the requests that this agent answers by itself."""
-        self.cache: Cache | None = None
-        self.audited = False
-        """True to fill in `Request.forwarded_for`."""
-        self.overlays: Mapping[type[Request[Any]], Handler] = {}
-        """For the reads to which this agent adds the instances with gossip replication."""
+    def __init__(
+        self,
+        datacenter: str,
+        handlers: Handlers,
+        *,
+        servers: Route,
+        wan: Route,
+        kinds: Iterable[type[Request[Any]]] = (),
+        middleware: Sequence[Middleware] = (),
+        audited: bool = False,
+    ) -> None:
+        """Create the dispatcher.
+
+        Args:
+            datacenter: the data centre of this agent.
+            handlers: for the requests that this agent answers by itself.
+            servers: reaches the servers of this data centre.
+            wan: reaches other data centres and the WAN gossip pool.
+            kinds: the types of requests that `middleware` is offered.
+            middleware: the first one sees a request first.
+            audited: true to fill in `Request.forwarded_for`.
+
+        """
         self._datacenter = datacenter
+        self._handlers = handlers
         self._servers = servers
-        """Reaches the servers of this data centre."""
         self._wan = wan
-        """Reaches other data centres and the WAN gossip pool."""
-
-    async def ask(self, request: Request[T]) -> T:
-        """Return the result of a request."""
-        answer: T = unpacked(await self.answer(request))
-        return answer
+        self._audited = audited
+        self._wrapped = {
+            kind: handler
+            for kind in kinds
+            if (handler := _wrap(kind, self._route, middleware)) != self._route
+        }
 
     async def answer(self, request: Request[Any], *, no_forward: bool = False) -> Any:
-        """Return the result, which is `Packed` if another agent answered; see `Route.ask`."""
-        overlay = self.overlays.get(type(request))
-        if overlay is not None and not no_forward and not self.is_elsewhere(request):
-            return await overlay(request)
-        return await self.route(request, no_forward=no_forward)
+        """Return the result, which is `Packed` if another agent answered; see `Route.ask`.
 
-    async def route(self, request: Request[Any], *, no_forward: bool = False) -> Any:
-        """Return the result as `answer` does, but without `overlays`."""
-        if self.cache is not None and isinstance(request, Lookup) and request.max_age is not None:
-            return await self.cache.lookup(request)
-        request = self.with_caller(request)
-        if self.is_elsewhere(request):
-            check_forwardable(request)
-            return await self._wan.ask(request)
-        handler = self.handlers.get(type(request))
-        if handler is not None:
-            return await handler(request)
-        route = self._wan if request.ANSWERER is Answerer.WAN else self._servers
-        return await route.ask(request, no_forward=no_forward)
+        A request with `no_forward` has already passed the middleware of another server.
+        """
+        if self._audited:
+            request = _with_caller(request)
+        if not no_forward and (wrapped := self._wrapped.get(type(request))) is not None:
+            return await wrapped(request)
+        return await self._route(request, no_forward=no_forward)
 
     async def answer_remote(self, request: Request[Any], *, no_forward: bool = False) -> Any:
         """Answer a request from another data centre; raise `ValueError` if it is not for this one.
@@ -82,16 +77,34 @@ class Dispatcher:
             )
         return await self.answer(request, no_forward=no_forward)
 
-    def with_caller(self, request: Request[Any]) -> Request[Any]:
-        """Add the caller's address to `Request.forwarded_for`, if there is an audit log."""
-        if self.audited and (address := CALLER_ADDRESS.get()):
-            path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
-            request = replaced(request, forwarded_for=path)
-        return request
-
     def is_elsewhere(self, request: Request[Any]) -> bool:
         """Return whether another data centre answers the request."""
         return request.datacenter not in ("", self._datacenter)
+
+    async def _route(self, request: Request[Any], *, no_forward: bool = False) -> Any:
+        if self.is_elsewhere(request):
+            check_forwardable(request)
+            return await self._wan.ask(request)
+        handler = self._handlers.get(type(request))
+        if handler is not None:
+            return await handler(request)
+        route = self._wan if request.ANSWERER is Answerer.WAN else self._servers
+        return await route.ask(request, no_forward=no_forward)
+
+
+def _wrap(kind: type[Request[Any]], handler: Handler, middleware: Sequence[Middleware]) -> Handler:
+    for wrap in reversed(middleware):
+        handler = wrap(kind, handler)
+    return handler
+
+
+def _with_caller(request: Request[Any]) -> Request[Any]:
+    """Add the caller's address to `Request.forwarded_for`."""
+    address = CALLER_ADDRESS.get()
+    if not address:
+        return request
+    path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
+    return replaced(request, forwarded_for=path)
 
 
 def check_forwardable(request: Request[Any]) -> None:

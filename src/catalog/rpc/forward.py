@@ -10,8 +10,7 @@ is unknown is only sent again if it is `REPEATABLE`; otherwise the caller gets `
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
 from random import Random
 from typing import Any, Final, Protocol
@@ -19,7 +18,6 @@ from typing import Any, Final, Protocol
 import trio
 
 import quorum
-from catalog.cluster.operator import Peers
 from catalog.errors import (
     Busy,
     CatalogError,
@@ -31,10 +29,9 @@ from catalog.errors import (
 )
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
-from catalog.rpc.request import Answerer, Handler, Request
+from catalog.rpc.request import Answerer, Handlers, Request
 from catalog.store.query import Consistency
-from catalog.wan.requests import Datacenter, Datacenters
-from quorumkit.addresses import Address, parse_address
+from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
 
 PATIENCE_SECONDS: Final = 5.0
@@ -46,9 +43,6 @@ STAY_SECONDS: Final = 120.0
 """After this time the server to ask is chosen anew, so that restarted servers get their share."""
 PAUSE_SECONDS: Final = (0.02, 0.25)
 """The first and the longest pause between two attempts."""
-HINT_SECONDS: Final = 1.0
-HINT_WRITES_MIN: Final = 6
-"""An agent writes directly to the leader while it makes this many writes per `HINT_SECONDS`."""
 NO_SERVER: Final = (
     "no server is known, and this request needs servers: check that this agent has joined its "
     "cluster. In a cluster without servers, set `serverless` on all agents"
@@ -79,6 +73,17 @@ class RetryBudget:
         await trio.sleep(min(remaining, next(self._pauses)))
 
 
+class LocalServer(Protocol):
+    """The Raft server of this agent."""
+
+    @property
+    def handlers(self) -> Handlers:
+        """The handlers of its requests, which may raise the errors of `quorum`."""
+
+    def outage(self) -> str:
+        """Describe why there is no leader."""
+
+
 class ServerRoute:
     """The route of a server, which answers requests itself or forwards them to the leader."""
 
@@ -87,16 +92,13 @@ class ServerRoute:
         connections: Connections,
         servers: Callable[[], Mapping[str, Address]],
         *,
+        local: Callable[[], LocalServer | str],
         bootstrapped: Callable[[], Sequence[Address]] = tuple,
         hold: float,
         random: Random,
     ) -> None:
-        self.handlers: Mapping[type[Request[Any]], Handler] = {}
-        """Empty until the server takes part in Raft."""
-        self.problem = "the servers have not found each other yet"
-        """The reason why there are no handlers yet."""
-        self.outage: Callable[[], str] = lambda: "the servers have no leader"
-        """Describes why there is no leader."""
+        self._local = local
+        """Returns this server once it takes part in Raft, or else what it waits for."""
         self._connections = connections
         self._servers = servers
         self._bootstrapped = bootstrapped
@@ -143,17 +145,22 @@ class ServerRoute:
 
         A server without data cannot answer even stale reads, but others can.
         """
-        if not self.handlers or getattr(request, "consistency", None) is Consistency.STALE:
+        stale = getattr(request, "consistency", None) is Consistency.STALE
+        if stale or isinstance(self._local(), str):
             return sorted(self._bootstrapped(), key=self._connections.in_doubt)
         address = self._servers().get(leader or "")
         return [address] if request.ANSWERER is Answerer.LEADER and address is not None else []
 
     async def _answer(self, request: Request[Any]) -> Any:
-        if not self.handlers:
-            raise NoLeader(f"{self.problem}; nothing was written")
-        handler = self.handlers.get(type(request))
+        server = self._local()
+        if isinstance(server, str):
+            raise NoLeader(f"{server}; nothing was written")
+        handler = server.handlers.get(type(request))
         if handler is None:
-            raise ProtocolError(f"servers do not answer {type(request).__name__}")
+            raise ProtocolError(
+                f"servers do not answer {type(request).__name__}, so nothing was done: open them "
+                f"with the feature that declares it"
+            )
         seconds = self._hold + request.patience
         with trio.move_on_after(seconds):
             return await handler(request)
@@ -162,12 +169,16 @@ class ServerRoute:
                 f"the write was not acknowledged by a majority within {seconds:g} s; it may "
                 f"still be applied: read the state before a retry"
             )
-        raise NoLeader(f"no majority answered within {seconds:g} s: {self.outage()}")
+        raise NoLeader(f"no majority answered within {seconds:g} s: {self._outage()}")
+
+    def _outage(self) -> str:
+        server = self._local()
+        return server if isinstance(server, str) else server.outage()
 
     def _translate(self, error: quorum.QuorumError, request: Request[Any]) -> CatalogError:
         match error:
             case quorum.NotLeader():
-                return NoLeader(f"{self.outage()}; nothing was written")
+                return NoLeader(f"{self._outage()}; nothing was written")
             case quorum.Overloaded():
                 return Busy(str(error))
             case quorum.Superseded():
@@ -185,13 +196,8 @@ class ServerRoute:
 class NoRoute:
     """The route of an agent in a cluster without servers."""
 
-    def __init__(self, datacenter: str) -> None:
-        self._datacenter = datacenter
-
     async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:  # noqa: ARG002
-        """List this data centre as the only one; raise `ServersNeeded` for all other requests."""
-        if isinstance(request, Datacenters):
-            return (Datacenter(name=self._datacenter, distance=0.0, servers=()),)
+        """Raise `ServersNeeded`."""
         raise ServersNeeded(
             "this request needs servers, and this agent is serverless: it offers services, but no "
             "KV store, sessions or locks. Nothing was done; start servers to use them"
@@ -205,36 +211,6 @@ def shuffled(addresses: Iterable[Address], random: Random) -> list[Address]:
     return found
 
 
-class LeaderHint:
-    """The leader's address for an agent that writes a lot, which saves its writes one hop.
-
-    Quiet agents stay with their server, so that the leader needs no connection to each of them. A
-    wrong hint does no harm, because every server forwards to the leader.
-    """
-
-    def __init__(self, connections: Connections) -> None:
-        self._connections = connections
-        self._leader: Address | None = None
-        self._writes = 0
-        self._until = -inf
-
-    async def for_write(self, server: Address) -> Address | None:
-        """Count a write, and return the leader if it is known; `server` may be asked for it."""
-        now = trio.current_time()
-        if now >= self._until:
-            if self._writes < HINT_WRITES_MIN or now >= self._until + HINT_SECONDS:
-                self._leader = None
-            self._writes, self._until = 0, now + HINT_SECONDS
-        self._writes += 1
-        if self._writes == HINT_WRITES_MIN:
-            with trio.move_on_at(self._until), suppress(CatalogError):
-                peers = Peers(Consistency.STALE)
-                report = await self._connections.call(server, peers, patience=PATIENCE_SECONDS)
-                found = (one.address for one in report.peers if one.leader and one.address)
-                self._leader = next(map(parse_address, found), None)
-        return self._leader
-
-
 class Forwarder:
     """Forwards requests to one of several agents: always the same one while it answers."""
 
@@ -246,9 +222,10 @@ class Forwarder:
         hold: float,
         random: Random,
         detour: float = DETOUR_SECONDS,
-        hint: LeaderHint | None = None,
+        hint: Callable[[Address], Awaitable[Address | None]] | None = None,
     ) -> None:
         self._hint = hint
+        """Called with the present server before each write; returns the leader, if it is known."""
         self._connections = connections
         self._candidates = candidates
         """Returns the agents to ask, the best first."""
@@ -273,7 +250,7 @@ class Forwarder:
             patience += self._detour
         leader = None
         if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
-            leader = await self._hint.for_write(self._current)
+            leader = await self._hint(self._current)
         while True:
             error = NoServers(NO_SERVER)
             if trio.current_time() >= self._until:

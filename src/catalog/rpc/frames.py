@@ -53,7 +53,7 @@ class Call:
 
     id: int
     method: str
-    """A key of `REQUESTS`."""
+    """The name of the request's class."""
     no_forward: bool
     """True if the agent must not forward the request."""
     body: bytes

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 import rumor
 from catalog.rpc.connections import Connections
+from catalog.rpc.request import Request
 from catalog.rpc.serving import Answer
 from quorum.net.link import Link
 
@@ -32,5 +34,5 @@ class Network(Protocol):
     def open_links(self, cluster_id: str) -> Link:
         """Return the links of the Raft server to the others of its cluster."""
 
-    async def serve(self, answer: Answer) -> None:
-        """Answer the requests of other agents until cancelled."""
+    async def serve(self, answer: Answer, kinds: Iterable[type[Request[Any]]]) -> None:
+        """Answer other agents' requests of these types until cancelled."""

@@ -1,4 +1,4 @@
-"""Declarations of requests, and the table of all of them.
+"""Declarations of requests.
 
 A request is an immutable value. Its class declares everything that the rest of the package needs to
 know about it: the fields, the type of the result, who answers it, and who may send it. One
@@ -11,7 +11,8 @@ declaration is enough:
 
         name: str = field(validator=check_name)
 
-The method that answers the request is marked with `@answers(RemovePeer)`.
+The method that answers the request is marked with `@answers(RemovePeer)`. The name of the class is
+also its name on the wire; each node builds its table of requests from its features.
 """
 
 from __future__ import annotations
@@ -60,6 +61,8 @@ class Request(Generic[T_co]):
     REPEATABLE: ClassVar[bool] = True
     """True if the request can be sent again after a connection was lost: doing it twice has the
     same effect as doing it once."""
+    FROM_SERVERS: ClassVar[bool] = False
+    """True if, with TLS, the sender needs the certificate of a server."""
 
     NEEDS: ClassVar[Needs] = WRITE_FEATURE
     """The permissions that the sender's token needs; see `catalog.rpc.needs`."""
@@ -68,8 +71,8 @@ class Request(Generic[T_co]):
     """The data centre that answers the request; empty: that of the agent that receives it."""
 
     acl_token: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
-    """The secret of the sender's token; empty: the anonymous token. It is only encoded if it is
-    given, so that log entries and agents of earlier versions know the other requests."""
+    """The secret of the sender's token; empty: the anonymous token. An empty token is not
+    encoded, so that older agents can read the request."""
 
     forwarded_for: str = field(default="", kw_only=True, repr=False, validator=check_optional_name)
     """For the audit log: each agent that has one appends its caller's address, after a space."""
@@ -139,9 +142,6 @@ CALLER_ADDRESS: Final[ContextVar[str]] = ContextVar("CALLER_ADDRESS", default=""
 """The address from which the present task was asked; empty: the agent itself. Interfaces set it for
 each connection."""
 
-REQUESTS: Final[dict[str, type[Request[Any]]]] = {}
-"""All requests by name. The name of the class is also the name on the wire."""
-
 
 def request(
     answerer: Answerer = Answerer.SERVER,
@@ -149,8 +149,9 @@ def request(
     needs: Needs = WRITE_FEATURE,
     any_datacenter: bool | None = None,
     repeatable: bool = True,
+    from_servers: bool = False,
 ) -> Callable[[C], C]:
-    """Declare a class as a request and add it to `REQUESTS`.
+    """Declare a class as a request.
 
     Args:
         answerer: the agents that can answer it.
@@ -158,6 +159,7 @@ def request(
         any_datacenter: see `Request.ANY_DATACENTER`; by default true unless only the receiving
             agent can answer.
         repeatable: see `Request.REPEATABLE`.
+        from_servers: see `Request.FROM_SERVERS`.
 
     """
 
@@ -169,7 +171,7 @@ def request(
             answerer is not Answerer.AGENT if any_datacenter is None else any_datacenter
         )
         cls.REPEATABLE = repeatable
-        REQUESTS[cls.__name__] = cls
+        cls.FROM_SERVERS = from_servers
         return cls
 
     return declare
@@ -189,6 +191,7 @@ def _result_of(cls: type) -> Any:
 
 Handler: TypeAlias = Callable[[Any], Awaitable[Any]]
 """Answers requests of one type."""
+Handlers: TypeAlias = Mapping[type[Request[Any]], Handler]
 
 
 def answers(
@@ -203,7 +206,7 @@ def answers(
     return mark
 
 
-def handlers_of(*components: object) -> Mapping[type[Request[Any]], Handler]:
+def handlers_of(*components: object) -> Handlers:
     """Return the methods of these objects that are marked with `answers`, by request type.
 
     `None` stands for a component that this agent does not have.
@@ -211,7 +214,15 @@ def handlers_of(*components: object) -> Mapping[type[Request[Any]], Handler]:
     return {
         kind: getattr(component, name)
         for component in components
-        for cls in type(component).__mro__
+        for kind, name in answered_by(type(component)).items()
+    }
+
+
+def answered_by(component: type) -> Mapping[type[Request[Any]], str]:
+    """Return the names of a class's methods that are marked with `answers`, by request type."""
+    return {
+        kind: name
+        for cls in reversed(component.__mro__)
         for name, method in vars(cls).items()
         for kind in getattr(method, "answers", ())
     }

@@ -12,16 +12,14 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import lru_cache, partial
 from typing import Any, Protocol
 
 import trio
 
-from catalog.cluster.operator import AddServer
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, ProtocolError
-from catalog.requests.table import REQUESTS
 from catalog.rpc.channel import FAULTS, Channel, keep_alive
 from catalog.rpc.codec import Packed, dumps, loads
 from catalog.rpc.errors import fault_of
@@ -109,11 +107,16 @@ class Serving:
         """The number of active requests that may wait for a change."""
         return self._waiting.borrowed_tokens
 
-    async def run(self, listener: trio.abc.Listener[trio.SocketStream], answer: Answer) -> None:
-        """Accept and serve connections until cancelled."""
-        await trio.serve_listeners(partial(self.serve, answer), [listener])
+    async def run(
+        self,
+        listener: trio.abc.Listener[trio.SocketStream],
+        answer: Answer,
+        kinds: Iterable[type[Request[Any]]],
+    ) -> None:
+        """Accept connections, and answer their requests of these types, until cancelled."""
+        await trio.serve_listeners(partial(self.serve, answer, Decoder(kinds)), [listener])
 
-    async def serve(self, answer: Answer, stream: trio.SocketStream) -> None:
+    async def serve(self, answer: Answer, decoder: Decoder, stream: trio.SocketStream) -> None:
         """Serve one connection until it ends."""
         host = _host_of(stream)
         refusal = self._refusal(host)
@@ -129,7 +132,14 @@ class Serving:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(channel.write)
                 checked = partial(_answer_by_role, answer, secure)
-                Calls(channel, checked, nursery, self._waiting, self._datacenter).start()
+                Calls(
+                    channel,
+                    decoder,
+                    checked,
+                    nursery,
+                    waiting=self._waiting,
+                    datacenter=self._datacenter,
+                ).start()
         except* FAULTS as group:
             error = first_error(group)
             level = logging.WARNING if isinstance(error, ProtocolError) else logging.DEBUG
@@ -205,8 +215,8 @@ class Serving:
 def _answer_by_role(
     answer: Answer, stream: Stream, request: Request[Any], *, no_forward: bool
 ) -> Any:
-    """Require a server certificate for `AddServer`, because that request needs no token."""
-    if type(request) is AddServer:
+    """Check `Request.FROM_SERVERS`, and answer."""
+    if request.FROM_SERVERS:
         check_role(stream, ("server",))
     return answer(request, no_forward=no_forward)
 
@@ -217,12 +227,15 @@ class Calls:
     def __init__(
         self,
         channel: Channel,
+        decoder: Decoder,
         answer: Answer,
         nursery: trio.Nursery,
+        *,
         waiting: trio.CapacityLimiter,
         datacenter: str,
     ) -> None:
         self._channel = channel
+        self._decoder = decoder
         self._answer_request = answer
         self._nursery = nursery
         self._under_way: dict[int, trio.CancelScope] = {}
@@ -267,7 +280,7 @@ class Calls:
         if call.id in self._under_way:
             raise ProtocolError(f"two calls have the number {call.id}")
         try:
-            request = _request_of(call)
+            request = self._decoder.request_of(call)
             leaves = request.datacenter not in ("", self._datacenter)
             self._admit(call.id, scope, waits=leaves or request.patience > 0)
             self._under_way[call.id] = scope
@@ -315,20 +328,27 @@ def _failure(call: Call, error: Exception) -> Failure:
         return Failure(call.id, "failed", f"the agent failed to answer: {error!r:.200}")
 
 
-def _request_of(call: Call) -> Request[Any]:
-    decode = _decode_once if len(call.body) <= CACHED_BYTES_MAX else _decode
-    return decode(call.method, call.body)
+class Decoder:
+    """Decodes and validates the requests of the types that this agent knows."""
 
+    def __init__(self, kinds: Iterable[type[Request[Any]]]) -> None:
+        self._kinds = {kind.__name__: kind for kind in kinds}
+        self._decode_once = lru_cache(CACHED_REQUESTS_MAX)(self._decode)
 
-def _decode(method: str, body: bytes) -> Request[Any]:
-    kind = REQUESTS.get(method)
-    if kind is None:
-        raise ProtocolError(f"there is no request {method[:40]!r}")
-    request: Request[Any] = loads(body, kind, validate=True)
-    return request
+    def request_of(self, call: Call) -> Request[Any]:
+        """Return the request of a call; raise `ProtocolError` if it is unknown or invalid."""
+        decode = self._decode_once if len(call.body) <= CACHED_BYTES_MAX else self._decode
+        return decode(call.method, call.body)
 
-
-_decode_once = lru_cache(CACHED_REQUESTS_MAX)(_decode)
+    def _decode(self, method: str, body: bytes) -> Request[Any]:
+        kind = self._kinds.get(method)
+        if kind is None:
+            raise ProtocolError(
+                f"there is no request {method[:40]!r} at this agent, so nothing was done: open "
+                f"the agent with the feature that declares it"
+            )
+        request: Request[Any] = loads(body, kind, validate=True)
+        return request
 
 
 def _host_of(stream: trio.SocketStream) -> str:

@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager
 from math import inf
+from random import Random
 from typing import Final
 
 import trio
 
 import rumor
+from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import MEMBER_HEALTH
+from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
+from catalog.rpc.network import Network
 from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
-from catalog.wan.names import split
+from catalog.wan.names import split, wan_name
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
 
@@ -25,13 +30,32 @@ BRIDGE_SECONDS: Final = 60.0
 """Interval of the comparisons between the pools; changes cause further ones."""
 SEEK_SECONDS: Final = 10.0
 """Pause between two attempts to join another data centre."""
+WAN_MEMBERS: Final = "members-wan"
+"""The file in `data_dir` with the members of the WAN pool, which are joined after a restart."""
+
+
+@asynccontextmanager
+async def open_pool(config: AgentConfig, network: Network, random: Random) -> AsyncIterator[Pool]:
+    """Take part in the WAN gossip pool until the block ends."""
+    async with network.open_gossip(
+        wan_name(config.name, config.datacenter),
+        config=config.gossip_wan,
+        cluster=config.pool_wan,
+        cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
+        keyring=load_keyring(config, wan=True),
+        snapshot=None if config.data_dir is None else config.data_dir / WAN_MEMBERS,
+        rejoin_after_leave=True,
+        random=Random(random.getrandbits(64)),
+    ) as gossip:
+        yield Pool(gossip, network, config.datacenter)
 
 
 class Pool:
     """The gossip agent of a server in the pool."""
 
-    def __init__(self, gossip: rumor.Agent, datacenter: str) -> None:
+    def __init__(self, gossip: rumor.Agent, network: Network, datacenter: str) -> None:
         self.gossip = gossip
+        self.network = network
         self._home = datacenter
         self._view = WanView(datacenter, ())
         self._viewed_at = -inf

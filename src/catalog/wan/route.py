@@ -13,14 +13,14 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Any, Final
 
-from attrs import Factory, define
+from attrs import Factory, define, frozen
 
 from catalog.cluster.metadata import KnownAgent
 from catalog.config.agent import Address
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import Forwarder, shuffled
-from catalog.rpc.request import Request
+from catalog.rpc.request import Request, answers
 from catalog.wan.names import wan_name
 from catalog.wan.pool import Pool
 from catalog.wan.requests import Datacenter, Datacenters
@@ -131,3 +131,15 @@ class IndirectWanRoute:
     @property
     def _gateways(self) -> list[Address]:
         return [one.address for one in self._servers if one.metadata.wan]
+
+
+@frozen
+class OnlyDatacenter:
+    """Answers for the WAN in a cluster without servers."""
+
+    _name: str
+
+    @answers(Datacenters)
+    async def datacenters(self, _request: Datacenters) -> tuple[Datacenter, ...]:
+        """List this data centre as the only one."""
+        return (Datacenter(name=self._name, distance=0.0, servers=()),)

@@ -21,7 +21,7 @@ async def test_agents_stay_with_their_first_cluster(agents, eventually, tmp_path
         return len(await client.members()) == 3 and (tmp_path / "raft-cluster").exists()
 
     await eventually(knows_all)
-    assert ["s2"] == list(client.parts.agents.servers)
+    assert ["s2"] == list(client.node.agents.servers)
     assert "c: conflict:" in caplog.text
     for agent, other in ((one, "s2"), (client, "s1")):
         report = await agent.ask(Health())
@@ -35,7 +35,7 @@ async def test_agents_stay_with_their_first_cluster(agents, eventually, tmp_path
     assert b"s2" == (await client.get("owner")).value
 
     async def has_no_server():
-        return not client.parts.agents.servers
+        return not client.node.agents.servers
 
     await agents.crash("s2")
     await eventually(has_no_server)
@@ -50,8 +50,8 @@ async def test_a_client_follows_a_cluster_that_was_bootstrapped_again(agents, ev
     await client.put("key", b"old")
     await agents.crash("s1")
     await agents.start("s1", server=True, bootstrap_expect=1, bind=server.address)
-    cluster = client.parts.agents.cluster
-    before = server.parts.agents.cluster.digest
+    cluster = client.node.agents.cluster
+    before = server.node.agents.cluster.digest
 
     async def has_moved():
         return cluster.digest != before

@@ -112,7 +112,6 @@ from catalog.features.services.values import (
 )
 from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
 from catalog.features.sessions.values import Session
-from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import WRITE, Need
@@ -122,6 +121,7 @@ from catalog.values.commands import PutKey
 from catalog.values.results import Applied, Refusal
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
+from tests.catalog.standard import REQUESTS
 
 UUID = "11111111-2222-3333-4444-555555555555"
 POLICY = Policy(UUID, "ops", '{"operator": "read"}')
@@ -240,7 +240,7 @@ def test_requests_and_answers_round_trip(request_, answer):
 
 def test_every_request_has_a_name_and_an_example():
     """This ensures that the tests here cover every request."""
-    assert set(REQUESTS.values()) == {type(request) for request, _ in EXAMPLES}
+    assert set(REQUESTS) == {type(request) for request, _ in EXAMPLES}
 
 
 def test_few_requests_may_not_be_repeated():
@@ -254,7 +254,7 @@ def test_few_requests_may_not_be_repeated():
         TransferLeadership,
         FireEvent,
         Leave,
-    } == {one for one in REQUESTS.values() if not one.REPEATABLE}
+    } == {one for one in REQUESTS if not one.REPEATABLE}
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from catalog.rpc.serving import Serving
 from catalog.store.query import Reply
 from catalog.unchecked import replaced
 from catalog.watch.requests import FollowedNews, FollowMany
+from tests.catalog.standard import REQUESTS
 
 HELLO = encode(Hello(1, "", ""))
 
@@ -83,7 +84,7 @@ async def address(handler, nursery):
     """The address of an agent with that handler."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     served = Serving(cluster="c", name="a")
-    nursery.start_soon(served.run, listener, handler)
+    nursery.start_soon(served.run, listener, handler, REQUESTS)
     return listener.socket.getsockname()
 
 
@@ -148,7 +149,7 @@ async def test_a_forwarded_answer_is_not_decoded(address, nursery):
             return await connections.fetch(address, request, no_forward=no_forward, patience=10)
 
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        nursery.start_soon(Serving(cluster="c", name="r").run, listener, relay)
+        nursery.start_soon(Serving(cluster="c", name="r").run, listener, relay, REQUESTS)
         between = listener.socket.getsockname()
         assert found("k") == await connections.call(between, Get("k"), patience=10)
         with pytest.raises(NoLeader, match="nobody leads"):
@@ -363,7 +364,7 @@ async def test_waiting_requests_are_bounded_over_all_connections(handler, nurser
     """Otherwise many connections could fill the memory."""
     monkeypatch.setattr(serving, "WAITING_TOTAL_MAX", 1)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    nursery.start_soon(Serving(cluster="c", name="a").run, listener, handler)
+    nursery.start_soon(Serving(cluster="c", name="a").run, listener, handler, REQUESTS)
     address = listener.socket.getsockname()
     held = Get("held", after=1)
     async with open_connections(cluster="c", name="b") as one:

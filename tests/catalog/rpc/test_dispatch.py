@@ -10,10 +10,10 @@ from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Heartbeat, Register
 from catalog.features.services.values import Service
-from catalog.requests.table import REQUESTS
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
 from catalog.rpc.request import Answerer, answers, handlers_of
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from tests.catalog.standard import REQUESTS
 
 
 class Way:
@@ -37,9 +37,7 @@ class Agent:
 @pytest.fixture
 def dispatcher() -> Dispatcher:
     """An agent of data centre a."""
-    dispatcher = Dispatcher("a", servers=Way("servers"), wan=Way("wan"))
-    dispatcher.handlers = handlers_of(Agent())
-    return dispatcher
+    return Dispatcher("a", handlers_of(Agent()), servers=Way("servers"), wan=Way("wan"))
 
 
 @pytest.mark.parametrize(
@@ -89,9 +87,7 @@ async def test_a_request_from_another_data_centre_is_for_this_one(dispatcher):
 def test_few_requests_about_one_agent_can_be_forwarded():
     """A new request type is local unless its declaration says otherwise."""
     forwardable = {
-        kind
-        for kind in REQUESTS.values()
-        if kind.ANSWERER is Answerer.AGENT and kind.ANY_DATACENTER
+        kind for kind in REQUESTS if kind.ANSWERER is Answerer.AGENT and kind.ANY_DATACENTER
     }
 
     assert {

@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import trio
 
 import quorum
+from catalog.cluster.leader_hint import HINT_SECONDS, HINT_WRITES_MIN, LeaderHint
 from catalog.cluster.operator import Peer, PeersReport, ReadSnapshot
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
 from catalog.features.kv.queries import Get
 from catalog.requests.writes import Write
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.forward import (
-    HINT_SECONDS,
-    HINT_WRITES_MIN,
     Forwarder,
-    LeaderHint,
     ServerRoute,
     shuffled,
 )
@@ -62,14 +61,20 @@ class Script:
         return self._next((address, no_forward))
 
 
-def local(replica, connections=None, bootstrapped=()) -> ServerRoute:
+def local(replica, connections=None, bootstrapped=(), outage="no leader") -> ServerRoute:
     """The route of a server called b, whose leader may be a."""
-    route = ServerRoute(
-        connections, lambda: {"a": A}, bootstrapped=lambda: bootstrapped, hold=7.0, random=Random(1)
+    state = replica or "the servers have not found each other yet"
+    if not isinstance(state, str):
+        handlers = dict.fromkeys((Write, Get, ReadSnapshot), replica.answer)
+        state = SimpleNamespace(handlers=handlers, outage=lambda: outage)
+    return ServerRoute(
+        connections,
+        lambda: {"a": A},
+        local=lambda: state,
+        bootstrapped=lambda: bootstrapped,
+        hold=7.0,
+        random=Random(1),
     )
-    if replica is not None:
-        route.handlers = {Write: replica.answer, Get: replica.answer}
-    return route
 
 
 def remote(connections, *candidates) -> Forwarder:
@@ -148,8 +153,7 @@ async def test_a_server_that_hangs_is_not_waited_for_for_ever(autojump_clock):
 
 async def test_before_the_bootstrap_the_error_gives_the_reason(autojump_clock):
     """It is what an operator has to know."""
-    route = local(None, Script(DONE))
-    route.problem = "two more servers are waited for"
+    route = local("two more servers are waited for", Script(DONE))
     with pytest.raises(NoLeader, match="two more servers are waited for"):
         await route.ask(READ)
 
@@ -176,8 +180,8 @@ async def test_a_stale_read_that_a_server_cannot_answer_goes_to_another(autojump
 
 async def test_an_error_without_a_leader_says_why_there_is_none(autojump_clock):
     """The explanation comes from the component that knows the voters."""
-    route = local(Script(quorum.NotLeader(None)))
-    route.outage = lambda: "no leader for 9 s; voters: a, b; a does not respond"
+    outage = "no leader for 9 s; voters: a, b; a does not respond"
+    route = local(Script(quorum.NotLeader(None)), outage=outage)
 
     with pytest.raises(NoLeader, match="voters: a, b; a does not respond; nothing was written"):
         await route.ask(WRITE)
@@ -224,14 +228,13 @@ async def test_the_server_is_chosen_again_after_a_while(autojump_clock):
 async def test_a_request_for_another_server_is_forwarded_to_it(autojump_clock):
     """A client agent may ask any server for the next part of a snapshot."""
     connections = Script(b"part")
-    route = local(None, connections)
-    route.handlers = {ReadSnapshot: Script(OtherServer("a")).answer}
+    route = local(Script(OtherServer("a")), connections)
 
     assert b"part" == await route.ask(ReadSnapshot("a/0123", 0))
     assert [(A, True)] == connections.asked
     with pytest.raises(OtherServer):
         await route.ask(ReadSnapshot("a/0123", 0), no_forward=True)
-    route.handlers = {ReadSnapshot: Script(OtherServer("gone")).answer}
+    route = local(Script(OtherServer("gone")), connections)
     with pytest.raises(NoServers, match="'gone'"):
         await route.ask(ReadSnapshot("gone/0123", 0))
 
@@ -254,7 +257,7 @@ async def test_a_client_without_servers_says_so(autojump_clock):
 async def test_only_a_busy_agent_writes_to_the_leader(autojump_clock):
     """Reads stay with its server, and so do writes if the leader is gone, or after a pause."""
     connections: Any = Script(DONE)
-    hint = LeaderHint(connections)
+    hint = LeaderHint(connections).for_write
     route = Forwarder(connections, lambda: (A, B), hold=7.0, random=Random(1), hint=hint)
     for _ in range(HINT_WRITES_MIN + 1):
         await route.ask(WRITE)

@@ -13,10 +13,10 @@ import trio
 import rumor
 from catalog import Agent, MemberHealth, NoPath, Service, StartError, Unavailable, View, connect
 from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
-from catalog.compose import WAN_MEMBERS
 from catalog.errors import NoServers
 from catalog.features.services.reconcile import SERVERS
 from catalog.rpc.connections import open_connections
+from catalog.wan.pool import WAN_MEMBERS
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from rumor.snapshot import read
 

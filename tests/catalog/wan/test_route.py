@@ -135,7 +135,7 @@ async def test_agent_local_requests_are_refused(autojump_clock):
     request = Register(Service("web"), datacenter="b")
     for way in (wan_route(script), neighbours(script, agent("s"))):
         with pytest.raises(ValueError, match="Register concerns one agent"):
-            await Dispatcher("a", servers=way, wan=way).answer(request)
+            await Dispatcher("a", {}, servers=way, wan=way).answer(request)
 
     assert [] == script.asked
 

@@ -27,8 +27,9 @@ from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
 from catalog.requests.writes import Write
-from catalog.rpc.request import REQUESTS, Request
+from catalog.rpc.request import Request
 from catalog.values.commands import Command
+from tests.catalog.standard import REQUESTS
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]
@@ -94,7 +95,7 @@ async def fuzz(directory: Path, *, requests: int, seed: int = 0) -> FuzzReport:
 
 async def _states(agents: Sequence[Any]) -> set[bytes]:
     """Return the servers' states at one index; the agents keep writing their checks."""
-    registries = [agent.parts.replica.registry for agent in agents]
+    registries = [agent.node.server.replica.registry for agent in agents]
     with trio.fail_after(START_SECONDS_MAX):
         while len({one.applied for one in registries}) > 1:  # noqa: ASYNC110
             await trio.sleep(0.01)
@@ -102,7 +103,7 @@ async def _states(agents: Sequence[Any]) -> set[bytes]:
 
 
 async def _send(address: str, extremes: Extremes, numbers: range, outcomes: Counter[str]) -> None:
-    kinds = [kind for kind in REQUESTS.values() if kind not in SPARED]
+    kinds = [kind for kind in REQUESTS if kind not in SPARED]
     kinds += [Write] * len(get_args(Command))  # each type of command is a type of request
     async with catalog.connect(address) as client:
         for number in numbers:

@@ -18,7 +18,7 @@ from attrs import define, field, frozen
 
 import quorum
 import rumor
-from catalog import agent as shipped
+from catalog import STANDARD, RunningNode
 from catalog.api import Catalog
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
@@ -26,6 +26,7 @@ from catalog.cluster.members import KnownAgents
 from catalog.compose import compose
 from catalog.config.agent import Address, AgentConfig
 from catalog.features.local.anti_entropy import AntiEntropy
+from catalog.features.local.registrar import Registrar
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Answer
 from catalog.state.registry import Registry
@@ -166,7 +167,7 @@ class Sockets:
         """See `Network.open_links`."""
         return Link(self._site.network, self._site)
 
-    async def serve(self, answer: Answer) -> None:
+    async def serve(self, answer: Answer, _kinds: object) -> None:
         """See `Network.serve`."""
         self._site.handlers[self._port.address] = answer
         await trio.sleep_forever()
@@ -228,6 +229,7 @@ class Site:
         async with (
             compose(
                 self.config,
+                STANDARD,
                 Sockets(self, address_of(self.name)),
                 SimulatedDataDirectory(None, self.lan.bootstrap_state(self.name), self.disk),
                 wan=wan,
@@ -251,17 +253,17 @@ class Site:
 class Agent(Catalog):
     """The agent of one process, with what its users and observers need to know of it."""
 
-    IS_REMOTE = False
+    is_remote = False
 
     def __init__(
-        self, site: Site, composed: shipped.Agent, nursery: trio.Nursery, random: Random
+        self, site: Site, composed: RunningNode, nursery: trio.Nursery, random: Random
     ) -> None:
         self.site = site
         self.name = composed.name
         self.left = composed.left
         self.leaving = False
-        self.nursery = self._nursery = nursery
-        self.random = self._random = random
+        self.nursery = nursery
+        self.random = random
         self._composed = composed
 
     async def ask(self, request: Request[T]) -> T:
@@ -276,19 +278,19 @@ class Agent(Catalog):
     @property
     def anti_entropy(self) -> AntiEntropy:
         """The services and checks that are registered with it."""
-        return self._composed.parts.registrations
+        return self._composed.part(Registrar).anti_entropy
 
     @property
     def agents(self) -> KnownAgents:
         """The agents that it knows."""
-        return self._composed.parts.agents
+        return self._composed.agents
 
     @property
     def pool(self) -> Pool | None:
         """Its place in the WAN gossip pool."""
-        return self._composed.parts.pool
+        return self._composed.pool
 
     @property
     def replica(self) -> Replica | None:
         """Its copy of the registry, if it is a server."""
-        return self._composed.parts.replica
+        return self._composed.server and self._composed.server.replica

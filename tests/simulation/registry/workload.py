@@ -18,7 +18,7 @@ from math import inf
 import trio
 from attrs import define, field
 
-from catalog.api import Scoped
+from catalog.api import ScopedCatalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.features.kv.queries import Get
 from catalog.features.kv.values import KeyValue
@@ -48,7 +48,7 @@ TTL = 6.0
 LOCK_DELAY = 3.0
 
 
-class Guest(Scoped):
+class Guest(ScopedCatalog):
     """The catalog of another data centre, as a user at an agent has it."""
 
     leaving = False

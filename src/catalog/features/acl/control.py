@@ -1,49 +1,40 @@
-"""Access control of one agent: `catalog.compose` passes all handlers of requests through it.
+"""Access control of one agent: the guards through which the node passes all its handlers.
 
-Without access control they stay as they are, and requests cost nothing more.
+Without access control the handlers stay as they are, and requests cost nothing more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-from attrs import Factory, define, evolve
+from attrs import evolve
 
-from catalog.config.agent import AgentConfig
+from catalog import Guard, Handlers, RunningNode, RunningServer
+from catalog.feature import MayRead
 from catalog.features.acl.agent_tokens import AgentTokens
-from catalog.features.acl.audit import Audit
+from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
 from catalog.features.acl.facts import LocalFacts, RegistryFacts
 from catalog.features.acl.requests import Authorize, ChangeAccess, ResolveToken
 from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.values import SetToken, Token
-from catalog.features.history.server import MayRead
-from catalog.features.local.registrations import LocalState
-from catalog.rpc.needs import READ
-from catalog.rpc.request import Ask, Handler, Request, handlers_of
-from catalog.store.replica import Replica
+from catalog.features.local.registrar import Registrar
+from catalog.rpc.needs import OPEN, READ
+from catalog.rpc.request import Handler, Request, handlers_of
 from catalog.unchecked import replaced
 
-T = TypeVar("T")
 
-Handlers: TypeAlias = Mapping[type[Request[Any]], Handler]
-
-
-@define(eq=False)
-class AccessControl:
+class AccessControl(Guard):
     """The tokens and decisions of an agent."""
 
-    config: AgentConfig
-    ask: Ask
-    """Sends requests to servers; see `Dispatcher.ask`."""
-    audit: Audit
-    tokens: AgentTokens = Factory(
-        lambda self: AgentTokens(self.config.acl, self.config.data_dir, server=self.config.server),
-        takes_self=True,
-    )
-    authorizer: Authorizer = Factory(lambda self: self._authorizer(), takes_self=True)
+    def __init__(self, node: RunningNode) -> None:
+        self.config = config = node.config
+        self.ask = node.relay
+        self.audit = node.enter(open_audit(config.acl))
+        self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
+        self.authorizer = self._authorizer()
+        self._node = node
 
     def _authorizer(self) -> Authorizer:
         config, acl = self.config, self.config.acl
@@ -51,14 +42,14 @@ class AccessControl:
             self.ask,
             datacenter=config.datacenter,
             default=DEFAULTS[acl.default_policy],
-            primary=self._primary,
+            primary=self.primary,
         )
         return Authorizer(
             resolver, self.tokens, config.name, audit=self.audit, report_only=acl.report_only
         )
 
     @property
-    def _primary(self) -> str:
+    def primary(self) -> str:
         """The other data centre that has the tokens; empty: this one has them."""
         primary = self.config.acl.primary_datacenter
         return "" if primary == self.config.datacenter else primary
@@ -68,11 +59,16 @@ class AccessControl:
         self.config = evolve(self.config, acl=evolve(self.config.acl, report_only=enabled))
         self.authorizer.report_only = enabled
 
-    async def ask_as_agent(self, request: Request[T]) -> T:
-        """Send a request of the agent itself, with its own token unless it has another one."""
-        if self.config.acl.enabled and not request.acl_token:
-            request = replaced(request, acl_token=self.tokens.agent)
-        return await self.ask(request)
+    @property
+    def denies(self) -> bool:
+        """See `Guard.denies`."""
+        return self.config.acl.denies
+
+    def token(self, *, own: bool) -> str:
+        """See `Guard.token`."""
+        if own:
+            return self.tokens.agent if self.config.acl.enabled else ""
+        return self.tokens.default
 
     async def reader(self, request: Request[Any]) -> MayRead:
         """Return what a request's sender may read, for handlers that filter their own results."""
@@ -81,39 +77,55 @@ class AccessControl:
         permissions = await self.authorizer.permissions(request)
         return lambda resource, name: permissions.allows(resource, READ, name)
 
-    def protect_agent_handlers(self, handlers: Handlers, local: LocalState) -> Handlers:
-        """Return the handlers for requests about the agent itself."""
-        if not self.config.acl.enabled:
-            return handlers
-        facts = LocalFacts(self.config.name, local)
-        return self.authorizer.protected({**handlers, **handlers_of(self.tokens)}, facts)
+    def handlers(self) -> Handlers:
+        """See `Part.handlers`."""
+        return handlers_of(self.tokens) if self.config.acl.enabled else {}
 
-    def protect_reads(self, handler: Handler, local: LocalState) -> Handler:
-        """Return the handler for reads of the instances with gossip replication."""
-        if not self.config.acl.enabled:
+    def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
+        """See `Guard.protect`."""
+        if not self.config.acl.enabled or kind.NEEDS is OPEN:
             return handler
-        return self.authorizer.protect(handler, LocalFacts(self.config.name, local))
+        facts = LocalFacts(self.config.name, self._node.part(Registrar).local)
+        return self.authorizer.protect(handler, facts)
 
-    def protect_server_handlers(
-        self, handlers: Handlers, replica: Replica, access: AccessServer
-    ) -> Handlers:
-        """Return the handlers of a server, with those for tokens and policies."""
-        config = self.config
-        if not config.acl.enabled:
-            return {**handlers, **disabled()}
-        if not self._primary:
-            handlers = {**handlers, **handlers_of(access)}
-            self.authorizer.resolver = ReplicaResolver(
-                replica,
+
+class ServerGuard(Guard):
+    """Protects the handlers of a server, and adds those for tokens and policies."""
+
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server
+        self._control = control = server.node.part(AccessControl)
+        self.config = config = control.config
+        self.ask = control.ask
+        self._primary = control.primary
+        self._access = AccessServer(
+            server.replica, config.acl, datacenter=config.datacenter, directory=config.data_dir
+        )
+        if config.acl.enabled and not self._primary:
+            control.authorizer.resolver = ReplicaResolver(
+                server.replica,
                 datacenter=config.datacenter,
                 default=DEFAULTS[config.acl.default_policy],
                 initial=config.acl.initial_management,
             )
-        facts = RegistryFacts(config.name, replica.registry)
-        protected = self.authorizer.protected(handlers, facts, replica.server)
-        if self._primary:
-            return {**protected, **dict.fromkeys(MANAGED, self._ask_primary)}
-        return protected
+
+    def handlers(self) -> Handlers:
+        """See `Part.handlers`."""
+        return handlers_of(self._access) if self.config.acl.enabled else disabled()
+
+    def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
+        """See `Guard.protect`."""
+        if not self.config.acl.enabled:
+            return handler
+        if self._primary and kind in MANAGED:
+            return self._ask_primary
+        facts = RegistryFacts(self.config.name, self._server.db)
+        return self._control.authorizer.protected({kind: handler}, facts, self._server.raft)[kind]
+
+    async def run(self) -> None:
+        """Maintain the tokens while this server leads."""
+        if self.config.acl.enabled:
+            await self._access.run()
 
     async def _ask_primary(self, request: Request[Any]) -> Any:
         """Have a request answered by the data centre that has the tokens, which also decides."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TypeVar
 
-from catalog.api import Catalog, Scoped
+from catalog.client import Registry, Scoped
 from catalog.features.acl.control import AccessControl
 from catalog.rpc.request import Request
 from catalog.unchecked import replaced
@@ -18,16 +18,16 @@ T = TypeVar("T")
 class ForDns(Scoped):
     """Adds the agent's present DNS token to each request, and logs once if it hides names."""
 
-    def __init__(self, agent: Catalog, access: AccessControl) -> None:
+    def __init__(self, agent: Registry, access: AccessControl) -> None:
         super().__init__(agent)
         self._access = access
         self._warned = False
 
     async def ask(self, request: Request[T]) -> T:
-        """See `Catalog.ask`."""
+        """See `Registry.ask`."""
         acl = self._access.config.acl
         token = self._access.tokens.dns
-        answer: T = await self._here.ask(replaced(request, acl_token=token) if token else request)
+        answer: T = await self._inner.ask(replaced(request, acl_token=token) if token else request)
         if not self._warned and ((acl.denies and not token) or getattr(answer, "filtered", False)):
             self._warned = True
             log.warning(

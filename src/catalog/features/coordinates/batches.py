@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from catalog import Part, RunningServer
 from catalog.cluster.leader_task import check_leader
 from catalog.cluster.operator import UpdateCoordinate
 from catalog.errors import Busy
@@ -18,7 +19,7 @@ from catalog.features.coordinates.values import Coordinate
 from catalog.rpc.codec import encode
 from catalog.rpc.request import answers
 from catalog.values.commands import COORDINATES_MAX, SetCoordinates
-from quorum import QuorumError, Server
+from quorum import QuorumError
 
 log = logging.getLogger("catalog")
 
@@ -28,12 +29,12 @@ WAITING_MAX: Final = 65_536
 """Nodes whose coordinates can wait; more are refused."""
 
 
-class CoordinateBatches:
+class CoordinateBatches(Part):
     """The coordinates that wait to be written."""
 
-    def __init__(self, server: Server, *, interval: float) -> None:
-        self._server = server
-        self._interval = interval
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server.raft
+        self._interval = server.node.config.coordinate_interval / 3
         self._waiting: dict[str, Coordinate] = {}
 
     @answers(UpdateCoordinate)

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import logging
 from math import dist
-from random import Random
 from typing import Final
 
 import trio
-from attrs import define
 
-import rumor
+from catalog import Part, RunningNode
 from catalog.cluster.operator import UpdateCoordinate
 from catalog.errors import CatalogError
 from catalog.features.coordinates.values import Coordinate
-from catalog.rpc.request import Ask
 
 log = logging.getLogger("catalog")
 
@@ -28,28 +25,26 @@ MOVED_SECONDS: Final = 0.0001
 """Smaller changes, in seconds, are not sent."""
 
 
-@define(eq=False)
-class CoordinateUpdates:
+class CoordinateUpdates(Part):
     """Sends the coordinate when it has changed."""
 
-    _gossip: rumor.Agent
-    _ask: Ask
-    _interval: float
-    _random: Random
-    _sent: Coordinate | None = None
+    def __init__(self, node: RunningNode) -> None:
+        self._node = node
+        self._sent: Coordinate | None = None
 
     async def run(self) -> None:
         """Send updates until cancelled."""
-        while True:
-            least = max(self._interval, len(self._gossip.members) / RATE_MAX)
-            await trio.sleep(least * self._random.uniform(0.75, 1.25))
-            point = self._gossip.coordinate
+        node = self._node
+        while not node.config.serverless:
+            least = max(node.config.coordinate_interval, len(node.gossip.members) / RATE_MAX)
+            await trio.sleep(least * node.random.uniform(0.75, 1.25))
+            point = node.gossip.coordinate
             here = Coordinate(
-                self._gossip.name, point.vector, point.error, point.adjustment, point.height
+                node.gossip.name, point.vector, point.error, point.adjustment, point.height
             )
             if self._sent is None or _has_moved(self._sent, here):
                 try:
-                    await self._ask(UpdateCoordinate(here))
+                    await node.ask_as_agent(UpdateCoordinate(here))
                 except CatalogError as error:
                     log.debug("the coordinate of this node was not updated: %s", error)
                 else:

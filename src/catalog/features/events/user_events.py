@@ -11,8 +11,10 @@ import trio
 from attrs import Factory, define
 
 import rumor
+from catalog import Part, RunningNode
 from catalog.errors import Busy, ProtocolError, Unavailable
 from catalog.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
+from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
 from catalog.patterns import Pattern
 from catalog.rpc.request import answers
@@ -22,7 +24,7 @@ log = logging.getLogger("catalog")
 
 
 @define(eq=False)
-class UserEvents:
+class UserEvents(Part):
     """The latest events."""
 
     _gossip: rumor.Agent
@@ -31,6 +33,16 @@ class UserEvents:
     _events: deque[Event] = Factory(lambda: deque(maxlen=EVENTS_MAX))
     _index: int = 0
     _wakeup: trio.Event = Factory(trio.Event)
+
+    @classmethod
+    def of(cls, node: RunningNode) -> UserEvents:
+        """Return the part for a node. Without registrations, no event for a service reaches it."""
+        registrar = node.find_part(Registrar)
+        return cls(
+            node.gossip,
+            dict if registrar is None else lambda: registrar.local.services,
+            lambda: UUID(int=node.random.getrandbits(128), version=4),
+        )
 
     @answers(FireEvent)
     async def fire(self, request: FireEvent) -> Event:

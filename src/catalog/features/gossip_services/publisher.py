@@ -22,7 +22,7 @@ TEXT_CHARS_MAX: Final = 128
 """The part of a check's output and notes that is published."""
 
 
-class Publisher:
+class RecordPublisher:
     """Keeps the records of this agent equal to its registrations with gossip replication."""
 
     def __init__(
@@ -38,7 +38,7 @@ class Publisher:
         self._failed: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
         self._wakeup = trio.Event()
-        local.on_change = self._note
+        local.observers.append(self._note)
         for key in local.registrations:
             self._note(key)
 
@@ -50,7 +50,9 @@ class Publisher:
         return replaced(service, replication=GOSSIP)
 
     async def publish(self, key: str) -> int | None:
-        """Publish a registration that has just changed; return its index, or `None` for Raft's.
+        """Publish a registration that has just changed.
+
+        Return its gossip index, or `None` if the service is replicated by Raft.
 
         Raises:
             ProtocolError: there is no room for it.

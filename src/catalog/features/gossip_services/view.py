@@ -100,6 +100,7 @@ class GossipView:
 
     async def run(self) -> None:
         """Follow the records until cancelled."""
+        self.refresh_all()  # at once, because the first reads may already be waiting
         async with self._gossip.subscribe() as events:
             self.refresh_all()
             async for event in events:

@@ -11,11 +11,13 @@ from zlib import crc32
 import trio
 from attrs import Factory, define, evolve
 
+from catalog import Part, RunningServer
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import MemberHealth
+from catalog.feature import MayRead
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
-from catalog.features.history.server import MayRead, Reader, is_visible
+from catalog.features.history.server import Reader, is_visible, reader_of
 from catalog.features.history.values import HistoryEvent, HistoryKind, Problem
 from catalog.features.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import tags_of
@@ -33,7 +35,7 @@ FLAPPING_MINUTES: Final = 5
 
 
 @define(eq=False)
-class OverviewServer:
+class OverviewServer(Part):
     """Answers `Overview` from this server's replica and from gossip."""
 
     _replica: Replica
@@ -46,6 +48,12 @@ class OverviewServer:
     """The last summary of each service, with the service's index."""
     _failures: tuple[int, list[HistoryEvent]] = Factory(lambda: (0, []))
     """The history's index, and its events in which a passing instance began to fail."""
+
+    @classmethod
+    def of(cls, server: RunningServer) -> OverviewServer:
+        """Return the part for a server."""
+        node = server.node
+        return cls(server.replica, node.agents, reader_of(node), node.wall_clock, server.outage)
 
     @answers(Overview)
     async def overview(self, request: Overview) -> OverviewReport:

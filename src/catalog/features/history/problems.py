@@ -15,6 +15,7 @@ import trio
 from attrs import define
 
 import rumor
+from catalog import Part, RunningNode
 from catalog.errors import CatalogError
 from catalog.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
 from catalog.features.history.values import Problem
@@ -37,7 +38,7 @@ LOST_PROBES_MIN: Final = 3
 
 
 @define(eq=False)
-class ProblemReports:
+class ProblemReports(Part):
     """Sends this agent's problems to the leader when they change."""
 
     _gossip: rumor.Agent
@@ -46,6 +47,13 @@ class ProblemReports:
     _started: float
     """The start of the agent, in seconds since 1970."""
     _problems: tuple[Problem, ...] = ()
+
+    @classmethod
+    def of(cls, node: RunningNode) -> Part:
+        """Return the part for a node; without servers there is nobody to report to."""
+        if node.config.serverless:
+            return Part()
+        return cls(node.gossip, node.ask_as_agent, node.config.data_dir, node.wall_clock())
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
@@ -58,7 +66,7 @@ class ProblemReports:
                 refresh_at = trio.current_time() + REFRESH_SECONDS
             await trio.sleep(LOOK_SECONDS)
 
-    async def report_crash(self, error: Exception) -> None:
+    async def report_failure(self, error: Exception) -> None:
         """Try to tell the other servers why this one stops."""
         crash = Problem("crash", Status.CRITICAL, f"{self._gossip.name} had to stop", str(error))
         with trio.move_on_after(CRASH_SECONDS_MAX):

@@ -11,7 +11,9 @@ from typing import Any, Final, TypeAlias
 import trio
 from attrs import define
 
+from catalog import Part, RunningNode, RunningServer
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.feature import MayRead
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -38,11 +40,14 @@ LOOK_SECONDS: Final = 1.0
 CLOCK_STEP_SECONDS: Final = 2.0
 """The leader records its clock again after it has jumped by this much."""
 
-MayRead: TypeAlias = Callable[[str, str], bool]
-"""Returns whether the caller may read a name (second) of a resource (first)."""
 Reader: TypeAlias = Callable[[Request[Any]], Awaitable[MayRead]]
 """Returns the permissions of a request's sender. Results are filtered before they are counted or
 cut, because numbers would reveal hidden items."""
+
+
+def reader_of(node: RunningNode) -> Reader:
+    """Return a function that asks the node's guard, which exists once all parts do."""
+    return lambda request: node.guard.reader(request)  # noqa: PLW0108
 
 
 def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
@@ -59,7 +64,7 @@ def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
 
 
 @define(eq=False)
-class HistoryServer:
+class HistoryServer(Part):
     """Answers requests about the history and about locks."""
 
     _replica: Replica
@@ -68,6 +73,13 @@ class HistoryServer:
     _wall_clock: Callable[[], float]
     _clock_offset: float = inf
     """The time of day minus trio's time, when it was last recorded."""
+
+    @classmethod
+    def of(cls, server: RunningServer) -> HistoryServer:
+        """Return the part for a server."""
+        return cls(
+            server.replica, server.part(Expiry), reader_of(server.node), server.node.wall_clock
+        )
 
     async def run(self) -> None:
         """Record this server's elections and changes of the configuration, until cancelled."""

@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 from attrs import evolve
@@ -27,7 +27,6 @@ from catalog.errors import (
     ProtocolError,
     Refused,
 )
-from catalog.features.gossip_services.publisher import Publisher
 from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
@@ -64,6 +63,22 @@ RETURN_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
 
 
+class Publisher(Protocol):
+    """Publishes some registrations in another way than through the servers."""
+
+    serverless: bool
+    """True if it publishes all of them."""
+
+    def admit(self, service: Service) -> Service:
+        """Return a service as it is registered; raise `ValueError` if it cannot be published."""
+
+    async def publish(self, key: str) -> int | None:
+        """Publish a changed registration; return its index, or `None` if the servers have it."""
+
+    async def run(self) -> None:
+        """Publish the changes that have no caller, until cancelled."""
+
+
 class AntiEntropy:
     """The registrations of this agent, and the task that writes them to the catalog."""
 
@@ -76,13 +91,12 @@ class AntiEntropy:
         random: Random,
         record: Record | None = None,
         agents: Callable[[], int] = lambda: 1,
+        publisher: Callable[[LocalState], Publisher] | None = None,
     ) -> None:
         self.local = LocalState(node)
         self._ask = ask
         self._pace = SyncInterval(interval, random)
         self._disk = Saver(self.local, record)
-        self.publisher: Publisher | None = None
-        """Takes the services with gossip replication."""
         self._agents = agents
         """Returns the number of agents in the cluster."""
         self._started = self._compare_at = trio.current_time()
@@ -108,6 +122,7 @@ class AntiEntropy:
         self._returning = () if record is None else record.kept.others
         if record is not None:
             self.local.restore(record.kept, record.load_results(), now=self._compare_at)
+        self._publisher = None if publisher is None else publisher(self.local)
 
     # Requests. Those that change something return the index at which the catalog has the change.
 
@@ -115,8 +130,8 @@ class AntiEntropy:
     async def register(self, request: Register) -> int:
         """Register a service; if the catalog refuses it, the previous one stays."""
         service, local = request.service, self.local
-        if self.publisher is not None:
-            service = self.publisher.admit(service)
+        if self._publisher is not None:
+            service = self._publisher.admit(service)
         before = local.registrations.get(service.id)
         if before is not None and request.owner and request.owner < before.owner:
             return self._index  # another owner has taken over: see `Register.owner`
@@ -268,7 +283,9 @@ class AntiEntropy:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._disk.run)
             nursery.start_soon(self._run_expiry)
-            while self.publisher is None or not self.publisher.serverless:
+            if self._publisher is not None:
+                nursery.start_soon(self._publisher.run)
+            while self._publisher is None or not self._publisher.serverless:
                 self._wakeup = trio.Event()
                 await self._run_round(trio.current_time())
                 with trio.move_on_at(self._compare_at):
@@ -355,7 +372,7 @@ class AntiEntropy:
         """
         self._registrations_changed(key)
         try:
-            published = None if self.publisher is None else await self.publisher.publish(key)
+            published = None if self._publisher is None else await self._publisher.publish(key)
             await self._disk.save()
             if published is not None:
                 self._wakeup.set()  # the servers may have an earlier registration with this ID

@@ -74,7 +74,8 @@ class LocalState:
         """The registrations by service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
         """Keys of the registrations that changed; the reader removes them."""
-        self.on_change: Callable[[str], None] = lambda _key: None
+        self.observers: list[Callable[[str], None]] = []
+        """Each one is called with the key of a registration that has changed."""
         self.redefined: dict[str, None] = {}
         """IDs of checks that were added, removed or redefined; the reader removes them. TTL
         checks are left out, because the agent does not run them."""
@@ -363,7 +364,8 @@ class LocalState:
 
     def _note_change(self, key: str) -> None:
         self.changed[key] = None
-        self.on_change(key)
+        for observer in self.observers:
+            observer(key)
 
     def _begin(self, key: str, check_id: str, check: Check, *, now: float) -> None:
         found = self.registrations[key]

@@ -10,12 +10,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
+from functools import partial
 from random import Random
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import trio
 from attrs import evolve
 
+from catalog import Handler, Part, RunningNode, unpacked
 from catalog.errors import CatalogError
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.values import Failover, QueryResult
@@ -105,3 +107,38 @@ async def _soon(ask: Ask, request: Request[T]) -> T | None:
         where = request.datacenter or "here"
         log.info("a prepared query goes on without an answer from %s: %s", where, error)
         return None
+
+
+class QueryExecution(Part):
+    """Executes prepared queries; a server can also ask other data centres."""
+
+    def __init__(self, node: RunningNode) -> None:
+        self._node = node
+
+    def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
+        """Add failover to `ExecuteQuery`."""
+        return partial(self._execute, route) if kind is ExecuteQuery else route
+
+    async def _execute(self, route: Handler, request: ExecuteQuery) -> Any:
+        node = self._node
+        if not request.agent and not request.datacenter:  # coordinates are local to a data centre
+            request = evolve(request, agent=node.name)
+        if not node.config.server or node.is_elsewhere(request):
+            return await route(request)
+
+        async def here(one: Request[Any]) -> Any:
+            return unpacked(await route(one))
+
+        return await execute(
+            request,
+            here=here,
+            anywhere=node.relay,
+            token_of=self._token_of,
+            datacenter=node.config.datacenter,
+            random=node.random,
+        )
+
+    def _token_of(self, query_id: str) -> str:
+        server = self._node.server
+        query = None if server is None else server.db.tables.queries.get(query_id)
+        return "" if query is None else query.token

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 import trio
 from attrs import Factory, define
 
+from catalog import Part, RunningServer
 from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.features.services.protection import Guard
@@ -23,7 +24,7 @@ log = logging.getLogger("catalog")
 
 
 @define(eq=False)
-class Reconciler:
+class Reconciler(Part):
     """Makes the catalog agree with gossip while this server leads."""
 
     _replica: Replica
@@ -34,6 +35,14 @@ class Reconciler:
     _begun: float = Factory(trio.current_time)
     _term: int = 0
     """The term in which the guard was created."""
+
+    @classmethod
+    def of(cls, server: RunningServer) -> Reconciler:
+        """Return the part for a server."""
+        config = server.node.config
+        share, window = config.eviction_share, config.eviction_window
+        guard = None if share is None else Guard(share, window)
+        return cls(server.replica, server.node.agents, config.reconcile_interval, guard)
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""

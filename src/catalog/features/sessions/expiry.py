@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from catalog import Part
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.features.history.values import RecordExpiry
 from catalog.features.sessions.leases import SessionClock
@@ -29,7 +30,7 @@ RECORDED_MAX: Final = 64
 """Locks that expire together and get an event with this cause in the history."""
 
 
-class Expiry:
+class Expiry(Part):
     """Ends sessions, and renews them, while this server leads."""
 
     def __init__(self, replica: Replica) -> None:

@@ -114,7 +114,8 @@ class Run:
         with trio.open_signal_receiver(*numbers) as signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
-                async with catalog.open_catalog(self.settings.config) as agent:
+                reload = None if self.path is None else self._reload
+                async with catalog.open_catalog(self.settings.config, reload=reload) as agent:
                     await self._stay(agent)
                 nursery.cancel_scope.cancel()
 
@@ -123,7 +124,6 @@ class Run:
         self._configured = Configured(agent, self.settings)
         what = "leaves the cluster" if config.leaves else "stops it"
         log.info("%s listens on %s; SIGTERM or Ctrl-C %s", agent.name, agent.address, what)
-        agent.reloader = None if self.path is None else self._reload
         async with trio.open_nursery() as nursery:
             await self.interfaces.start(agent, config, nursery)
             nursery.start_soon(self._configured.run)

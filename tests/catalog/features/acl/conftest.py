@@ -40,7 +40,7 @@ async def agent(acl, eventually):
         if acl.enabled and acl.initial_management:
 
             async def has_token() -> bool:
-                table = agent.parts.replica.registry.tables.access
+                table = agent.node.server.replica.registry.tables.access
                 return table.by_secret(ROOT) is not None
 
             await eventually(has_token)

@@ -36,6 +36,7 @@ from catalog.features.acl.requests import (
 from catalog.features.acl.values import Identity, Policy, Role, SetPolicy, SetRole, SetToken, Token
 from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Items
+from catalog.features.local.registrar import Registrar
 from catalog.features.local.requests import LocalChecks, LocalServices
 from catalog.features.queries.requests import Queries
 from catalog.features.services.queries import GetNode
@@ -44,12 +45,12 @@ from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http import disabled
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.table import REQUESTS
 from catalog.requests.writes import Write
 from catalog.store.query import Reply
 from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
 from catalog.watch.requests import FollowMany
 from tests.catalog.features.acl import cases
+from tests.catalog.standard import REQUESTS
 
 TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))
 LEVELS = ("deny", "write", "read")
@@ -147,7 +148,7 @@ class World:
 
     async def state(self) -> list[object]:
         root = self.agent.with_token("root")
-        await self.agent.parts.registrations.flush()
+        await self.agent.node.part(Registrar).anti_entropy.flush()
         reads: list[Any] = [Items(), GetNode("node-x"), Sessions(), Queries(), Tokens()]
         reads += [Policies(), Roles(), GetAutopilotConfig(), LocalChecks(), LocalServices()]
         return [getattr(found := await root.ask(one), "value", found) for one in reads]
@@ -248,7 +249,7 @@ async def test_all_requests_agree_with_the_model(agents, nursery, default):
 def test_there_is_a_case_for_each_request_command_and_endpoint():
     """A new one must be added to `cases`."""
     every = [case for case, _ in all_cases()]
-    assert set(REQUESTS.values()) == {type(one) for one in every} - {str}
+    assert set(REQUESTS) == {type(one) for one in every} - {str}
     assert set(get_args(Step)) == {type(one) for some in cases.STEPS.values() for one in some}
     untried = {one for handlers in ROUTES.values() for one in handlers.values()}
     patterns = {compile_path(f"/{path}")[0]: handlers for path, handlers in ROUTES.items()}

@@ -108,11 +108,11 @@ async def test_a_service_that_does_not_fit_is_refused(pair):
 async def test_records_have_no_check_definitions_and_invalid_ones_are_ignored(pair):
     """A definition may contain a secret."""
     ann, bob = pair
-    await ann.parts.gossip.publish("s/other", b"not a service")
+    await ann.node.gossip.publish("s/other", b"not a service")
     await ann.register(
         web("checked", checks=[HttpCheck("http://127.0.0.1:1/?secret", interval=600.0)])
     )
-    assert "secret" not in repr(ann.parts.gossip.records())
+    assert "secret" not in repr(ann.node.gossip.records())
     await ann.register(web("one"))
     await finds(bob, "one")
 
@@ -163,7 +163,7 @@ async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
         assert ("a", "b") == (await agent.services())["web"]
         assert ["second", "spread"] == ids((await agent.ask(GetNode("x"))).value)
         assert 1 == [one.node.name for one in (await agent.ask(Checks())).value].count("x")
-    assert ["second", "stored"] == ids(server.parts.replica.registry.lookup("web"))
+    assert ["second", "stored"] == ids(server.node.server.replica.registry.lookup("web"))
 
 
 async def test_an_instance_can_change_its_replication(mixed, eventually):

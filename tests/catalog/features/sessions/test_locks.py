@@ -37,8 +37,8 @@ class Catalog(ContextManagers):
 
     def __init__(self, write, nursery: trio.Nursery) -> None:
         self.registry = Registry()
-        self._nursery = nursery
-        self._random = Random(1)
+        self.nursery = nursery
+        self.random = Random(1)
         self._write = write
         self._wakeup = trio.Event()
         self.down = False

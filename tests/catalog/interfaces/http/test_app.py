@@ -10,9 +10,8 @@ import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from catalog import open_catalog
+from catalog import AgentConfig, open_catalog
 from catalog.cluster.requests import MemberHealth
-from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
@@ -140,15 +139,17 @@ async def test_leave_responds_after_the_agent_has_left(agents, nursery, agent):
 
 
 @pytest.mark.parametrize("kind", [ConfigError, ValueError])
-async def test_reload_reports_an_invalid_configuration(web, agent, kind):
+async def test_reload_reports_an_invalid_configuration(web, kind):
     """Without a configuration file there is nothing to reload, which is no error."""
     assert 200 == (await web.put("agent/reload")).status_code
 
     async def reload() -> tuple[str, ...]:
         raise kind("a.toml: [[service]] needs a name")
 
-    agent.reloader = reload
-    response = await web.put("agent/reload")
+    async with open_catalog(AgentConfig.dev(bind="127.0.0.1:0"), reload=reload) as other:
+        transport = httpx.ASGITransport(build_app(Site(other, "n1", "dc1")))
+        async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as client:
+            response = await client.put("agent/reload")
 
     assert 500 == response.status_code
     assert "[[service]] needs a name" in response.text

@@ -1,4 +1,4 @@
-"""The client of an agent in another process.
+"""The client of an agent in another process; it is not a member of the cluster.
 
 Requests about the agent itself (registrations, heartbeats, members, info) go to that agent only.
 All others can be answered by any agent. So if this one does not respond, the client asks the
@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from catalog.api import Catalog
+from catalog.client import Registry
 from catalog.cluster.requests import Info, MemberHealth, Members, Role
 from catalog.config.addresses import parse_address
 from catalog.config.tls import Trust
@@ -42,8 +42,8 @@ LEARN_SECONDS: Final = 60.0
 """Time between two requests for the list of servers."""
 
 
-class Client(Catalog):
-    """A connection to an agent in another process; made by `connect`."""
+class RemoteRegistry(Registry):
+    """A connection to an agent in another process; made by `connect_node`."""
 
     def __init__(
         self,
@@ -55,30 +55,30 @@ class Client(Catalog):
         token: str = "",
     ) -> None:
         self._token = token
-        self._random = Random()
-        self._nursery = nursery
+        self.random = Random()
+        self.nursery = nursery
         self._servers: list[Address] = []
         self._connections = connections
         self._address = home
         self._restarted = trio.Event()
-        self._home = Forwarder(connections, lambda: [home], hold=hold, random=self._random)
+        self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
         self._anyone = Forwarder(
             connections,
             lambda: [home, *(one for one in self._servers if one != home)],
             hold=hold,
-            random=self._random,
+            random=self.random,
         )
 
     async def ask(self, request: Request[T]) -> T:
-        """See `Catalog.ask`."""
+        """See `Registry.ask`."""
         if self._token and not request.acl_token:
             request = replaced(request, acl_token=self._token)
         route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
         answer: T = unpacked(await route.ask(request))
         return answer
 
-    async def _wait_restart(self) -> None:
-        """See `ContextManagers._wait_restart`."""
+    async def wait_restart(self) -> None:
+        """See `Registry.wait_restart`."""
         await self._restarted.wait()
 
     async def watch_agent(self) -> None:
@@ -112,11 +112,11 @@ class Client(Catalog):
             for member in members
             if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
         ]
-        self._servers = shuffled(servers, self._random)
+        self._servers = shuffled(servers, self.random)
 
 
 @asynccontextmanager
-async def connect(
+async def connect_node(
     address: str,
     *,
     cluster: str | None = None,
@@ -124,8 +124,10 @@ async def connect(
     trust: Trust | None = None,
     token: str = "",
     wait: bool = False,
-) -> AsyncIterator[Client]:
-    """Talk to the agent at `address` for as long as the block lasts.
+) -> AsyncIterator[RemoteRegistry]:
+    """Talk to the node at `address` for as long as the block lasts, without joining its cluster.
+
+    The client can send the commands and queries of every feature that this node has.
 
     Args:
         address: `host:port` of any agent.
@@ -145,7 +147,7 @@ async def connect(
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
         await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
         async with background_tasks() as nursery:
-            client = Client(connections, home, nursery, hold=hold, token=token)
+            client = RemoteRegistry(connections, home, nursery, hold=hold, token=token)
             nursery.start_soon(client.watch_agent)
             yield client
 

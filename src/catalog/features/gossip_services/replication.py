@@ -1,0 +1,51 @@
+"""The part that publishes this agent's gossip instances, and adds those of all agents to reads."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from catalog import Handler, Request, RunningNode
+from catalog.features.gossip_services.overview import MergedOverview
+from catalog.features.gossip_services.publisher import RecordPublisher
+from catalog.features.gossip_services.reads import READS, MergedReads
+from catalog.features.gossip_services.view import GossipView
+from catalog.features.history.requests import Overview
+from catalog.features.local.registrar import Publishing
+from catalog.features.local.registrations import LocalState
+
+
+class GossipReplication(Publishing):
+    """The instances with gossip replication, as this agent knows them."""
+
+    def __init__(self, node: RunningNode) -> None:
+        self._node = node
+        self._serverless = node.config.serverless
+        self._view = GossipView(node.config, node.gossip, node.agents)
+
+    def publisher_for(self, local: LocalState) -> RecordPublisher:
+        """See `Publishing.publisher_for`."""
+        return RecordPublisher(local, self._node.gossip, self._view, serverless=self._serverless)
+
+    def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
+        """Merge the gossip instances into the reads of this data centre."""
+        node, view = self._node, self._view
+        merged: Handler
+        if kind in READS:
+            merged = MergedReads(
+                view,
+                route,
+                lambda handler: node.guard.protect(kind, handler),
+                node.nursery,
+                serverless=self._serverless,
+            ).read
+        elif kind is Overview:
+            servers = None if self._serverless else route
+            reader = node.guard.reader
+            merged = MergedOverview(view, node.agents, servers, reader, node.wall_clock).overview
+        else:
+            return route
+        return lambda request: route(request) if node.is_elsewhere(request) else merged(request)
+
+    async def run(self) -> None:
+        """Follow the records of all agents."""
+        await self._view.run()

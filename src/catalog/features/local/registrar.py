@@ -1,0 +1,104 @@
+"""The part that keeps an agent's registrations, runs their checks, and caches its lookups."""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+import trio
+from attrs import evolve
+
+from catalog import CatalogError, Gauge, Handler, Handlers, Part, Request, RunningNode, handlers_of
+from catalog.cluster.requests import AgentDetails, AgentInfo, Info, InspectAgent, InspectCluster
+from catalog.features.local.anti_entropy import AntiEntropy, Publisher
+from catalog.features.local.cached import LookupCache
+from catalog.features.local.checks import CheckRunner
+from catalog.features.local.persistence import open_record
+from catalog.features.local.registrations import NODE, LocalState
+from catalog.features.services.checks import Status
+from catalog.features.services.queries import Lookup
+from catalog.features.services.reconcile import node_of
+
+log = logging.getLogger("catalog")
+
+
+class Publishing(Part, ABC):
+    """A part of an earlier feature that publishes some registrations without the servers."""
+
+    @abstractmethod
+    def publisher_for(self, local: LocalState) -> Publisher:
+        """Return the publisher of these registrations."""
+
+
+class Registrar(Part):
+    """The services and checks that are registered with this agent."""
+
+    def __init__(self, node: RunningNode) -> None:
+        config, publishing = node.config, node.find_part(Publishing)
+        self._node = node
+        self.anti_entropy = AntiEntropy(
+            node_of(node.agents.me),
+            node.ask_as_agent,
+            interval=config.sync_interval,
+            random=node.random,
+            record=open_record(config),
+            agents=lambda: sum(one.alive for one in node.agents.known.values()),
+            publisher=None if publishing is None else publishing.publisher_for,
+        )
+        self.local = self.anti_entropy.local
+        if config.maintenance is not None:
+            self.local.maintain(NODE, config.maintenance)
+        self._cache = LookupCache(
+            node.relay, node.nursery, node.random, authorized=config.acl.enabled
+        )
+
+    def handlers(self) -> Handlers:
+        """See `Part.handlers`."""
+        return handlers_of(self.anti_entropy)
+
+    def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
+        """Answer lookups from the cache, and add the number of services to summaries."""
+        if kind is Lookup:
+            return lambda one: route(one) if one.max_age is None else self._cache.lookup(one)
+        if kind in (Info, InspectCluster, InspectAgent):
+            return partial(self._count_services, route)
+        return route
+
+    async def run(self) -> None:
+        """Run the checks, and keep the catalog in agreement with the registrations."""
+        node = self._node
+        checks = CheckRunner(
+            self.anti_entropy, random=node.random, scripts=node.config.enable_script_checks
+        )
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.anti_entropy.run)
+            nursery.start_soon(self.anti_entropy.follow, node.agents)
+            nursery.start_soon(checks.run)
+
+    async def leave(self) -> None:
+        """Remove this node's services from the catalog."""
+        try:
+            await self.anti_entropy.clear()
+        except CatalogError as error:
+            log.warning("%s leaves with services registered: %s", self._node.name, error)
+
+    def gauges(self) -> Iterator[Gauge]:
+        """Count the services, and the checks by status."""
+        yield Gauge("services", "Services registered on this node.", len(self.local.services))
+        checks = Counter(state.status for state in self.local.states.values())
+        for status in Status:
+            labels = {"status": status.value}
+            yield Gauge("checks", "Checks of this node by status.", checks[status], labels)
+
+    async def _count_services(self, route: Handler, request: Request[Any]) -> Any:
+        result, count = await route(request), len(self.local.services)
+        match result:  # the answers of other agents are still encoded
+            case AgentInfo():
+                return evolve(result, services=count)
+            case AgentDetails(info):
+                return evolve(result, info=evolve(info, services=count))
+        return result

@@ -1,0 +1,189 @@
+"""A running server: Raft with the store as its state machine, and the features' server parts."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import trio
+
+import quorum
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.bootstrap import BootstrapState
+from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.cluster.membership import Membership
+from catalog.cluster.requests import Member
+from catalog.cluster.settings import AutopilotSettings
+from catalog.errors import AgentFailed, Refused, StartError
+from catalog.feature import Part, guard_of, protected_handlers, require_part
+from catalog.rpc.codec import encode
+from catalog.rpc.request import answered_by, handlers_of
+from catalog.store.query import Read
+from catalog.store.replica import Replica
+from catalog.store.restore import RestorableRegistry
+from catalog.store.snapshot_downloads import Snapshots
+from catalog.watch.server import Subscriptions
+
+if TYPE_CHECKING:
+    from catalog.node import RunningNode
+
+P = TypeVar("P", bound=Part)
+T = TypeVar("T")
+
+MakeStore: TypeAlias = Callable[[], RestorableRegistry]
+
+SERVER_REQUESTS: Final = tuple(
+    kind
+    for one in (Replica, Autopilot, AutopilotSettings, Snapshots, Subscriptions)
+    for kind in answered_by(one)
+)
+"""The requests of the kernel that servers answer."""
+
+
+class RunningServer:
+    """A node's Raft server, as `Feature.on_leader` and `Feature.on_server` get it.
+
+    Its methods act on this server's own replica. They need no token, and are never forwarded: they
+    raise the errors of `quorum`, such as `NotLeader`. If such an error ends a handler, the request
+    is passed on to the leader.
+    """
+
+    def __init__(
+        self, node: RunningNode, raft: quorum.Server, db: RestorableRegistry, state: BootstrapState
+    ) -> None:
+        config = node.config
+        self.node = node
+        self.raft = raft
+        self.db = db
+        """The tables of this replica. Only commands may change them."""
+        self.replica = Replica(raft, db, state.digest)
+        settings = AutopilotSettings(self.replica, config.autopilot)
+        self.autopilot = Autopilot(raft, node.agents, state, lambda: settings.in_force().rules)
+        self.parts: list[Part] = []
+        for feature in node.features:
+            for construct in feature.on_server:
+                self.parts.append(construct(self))
+        kernel = handlers_of(
+            self.replica,
+            self.autopilot,
+            settings,
+            Snapshots(self.replica),
+            Subscriptions(self.replica),
+        )
+        guard = guard_of(self.parts, required=config.acl.enabled)
+        self.handlers = protected_handlers(kernel, self.parts, guard, node.requests)
+        """The handlers of the requests that this server answers."""
+
+    def part(self, kind: type[P]) -> P:
+        """Return the server's part of a class; raise `ConfigError` if it has none."""
+        return require_part(self.parts, kind)
+
+    async def do(self, command: Any) -> Any:
+        """Append a command to the log; return its result once it is applied.
+
+        Raises:
+            Refused: the command refused to run, and nothing changed.
+
+        """
+        applied = await self.raft.propose(encode(command))
+        if not applied.ok:
+            raise Refused(applied)
+        return applied
+
+    async def read(self, query: Read[T]) -> T:
+        """Return the result of a query. It sees all earlier writes, unless it is `STALE`."""
+        value: T = (await self.replica.read(query)).value
+        return value
+
+    async def members(self) -> tuple[Member, ...]:
+        """Return all members that gossip knows, also those that failed or left, sorted by name."""
+        await trio.lowlevel.checkpoint()
+        return tuple(one.to_member() for one in self.node.agents.known.values())
+
+    async def barrier(self) -> None:
+        """Wait until `db` has all writes that were acknowledged before this call."""
+        await self.replica.barrier()
+
+    def check_leader(self) -> None:
+        """Raise `NotLeader` unless this server leads."""
+        check_leader(self.raft)
+
+    def outage(self) -> str:
+        """Describe why there is no leader."""
+        return self.autopilot.outage()
+
+    async def while_leading(
+        self,
+        work: Callable[[], Awaitable[float]],
+        *,
+        wait_change: Callable[[], Awaitable[None]] | None = None,
+        collect: float = 0.0,
+    ) -> None:
+        """Repeat some work while this server leads, until cancelled.
+
+        Args:
+            work: returns the seconds until it is due again. It also runs after each election.
+            wait_change: waits for a change that makes the work due; by default, of the members.
+            collect: seconds to wait for further changes after the first one.
+
+        """
+        wait_change = wait_change or self.node.agents.wait_change
+        await repeat_while_leading(self.raft, work, wait_change=wait_change, collect=collect)
+
+    async def run(self) -> None:
+        """Run the tasks of the kernel and of the features, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for one in (self.replica, self.autopilot, *self.parts):
+                nursery.start_soon(one.run)
+            for feature in self.node.features:
+                for work in feature.on_leader:
+                    nursery.start_soon(self.while_leading, partial(work, self))
+
+
+class ServerTask:
+    """The life of a server: it bootstraps or joins the cluster, and then takes part in Raft."""
+
+    def __init__(
+        self, node: RunningNode, membership: Membership, parts: Sequence[Part], machine: MakeStore
+    ) -> None:
+        self.state: RunningServer | str = "the servers have not found each other yet"
+        """The server while it runs, or else the reason why it does not."""
+        self.ready = trio.Event()
+        """Set as soon as requests can be accepted; they are held until there is a leader."""
+        self._node = node
+        self._membership = membership
+        self._parts = parts
+        """The parts of the node, which report a failure."""
+        self._machine = machine
+
+    async def run(self) -> None:
+        """Run the server until cancelled; raise `StartError` or `AgentFailed` if it cannot."""
+        node = self._node
+        setup = await self._membership.bootstrap(self._enter)
+        db = self._machine()
+        try:
+            async with quorum.open_server(
+                node.name,
+                db,
+                storage=setup.storage,
+                links=setup.links,
+                config=node.config.raft,
+                random=Random(node.random.getrandbits(64)),
+            ) as raft:
+                server = RunningServer(node, raft, db, setup.state)
+                self._enter(server)
+                await server.run()
+        except (quorum.QuorumError, OSError) as error:
+            if isinstance(self.state, str):
+                raise StartError(str(error)) from error
+            if node.agents.bootstrapped:
+                self._enter("this server has stopped")  # from now on the others answer
+                for part in self._parts:
+                    await part.report_failure(error)
+            raise AgentFailed(str(error)) from error
+
+    def _enter(self, state: RunningServer | str) -> None:
+        self.state = state
+        self.ready.set()
