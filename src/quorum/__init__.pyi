@@ -18,6 +18,7 @@ from quorum.core.raft import Statistics as Statistics
 from quorum.errors import AlreadyFounded as AlreadyFounded
 from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
 from quorum.errors import ChangeRefused as ChangeRefused
+from quorum.errors import ClusterRecovered as ClusterRecovered
 from quorum.errors import CommandFailed as CommandFailed
 from quorum.errors import ConfigError as ConfigError
 from quorum.errors import CorruptJournal as CorruptJournal
@@ -46,6 +47,7 @@ from quorum.machine.replicated_object import Replicated as Replicated
 from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
 from quorum.machine.state_machine import Failed as Failed
+from quorum.machine.state_machine import NoticesRecovery as NoticesRecovery
 from quorum.machine.state_machine import RestoresInChunks as RestoresInChunks
 from quorum.machine.state_machine import SnapshotData as SnapshotData
 from quorum.machine.state_machine import StateMachine as StateMachine

@@ -79,6 +79,7 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
     upgrade = awaited(quorum.Server.upgrade)
     transfer_leadership = awaited(quorum.Server.transfer_leadership)
     take_snapshot = awaited(quorum.Server.take_snapshot, writes=False)
+    backup = awaited(quorum.Server.backup, writes=False)
     statistics = awaited(as_async(quorum.Server.statistics), writes=False)
     counters = awaited(as_async(quorum.Server.counters), writes=False)
     wait_applied = awaited(quorum.Server.wait_applied, writes=False)
@@ -179,6 +180,7 @@ class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
         """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
+    backup = awaited(quorum.Client.backup, writes=False)
     status = awaited(quorum.Client.status, writes=False)
     add_member = awaited(quorum.Client.add_member)
     remove_member = awaited(quorum.Client.remove_member)

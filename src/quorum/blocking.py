@@ -89,6 +89,7 @@ class Server(_Closable, ServerFacade[ThreadCallers]):
     upgrade = blocking(quorum.Server.upgrade)
     transfer_leadership = blocking(quorum.Server.transfer_leadership)
     take_snapshot = blocking(quorum.Server.take_snapshot, writes=False)
+    backup = blocking(quorum.Server.backup, writes=False)
     statistics = blocking(as_async(quorum.Server.statistics), writes=False)
     counters = blocking(as_async(quorum.Server.counters), writes=False)
     wait_applied = blocking(quorum.Server.wait_applied, writes=False)
@@ -183,6 +184,7 @@ class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
         """Enter a context manager of trio, such as `batteries.hold`; see `Replica.block`."""
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
+    backup = blocking(quorum.Client.backup, writes=False)
     status = blocking(quorum.Client.status, writes=False)
     add_member = blocking(quorum.Client.add_member)
     remove_member = blocking(quorum.Client.remove_member)

@@ -11,6 +11,7 @@ QuorumError
 ├── CommandFailed            applied, and the machine answered with an error (on every replica)
 ├── AppliedWithoutResult     applied, and done; only its result cannot be given
 ├── SessionExpired           a client session has ended: nothing more is applied for it
+├── ClusterRecovered         a client has found that its cluster was restored; writes may be lost
 ├── MachineFailed            the state machine raised: the node stops
 │   └── MachineTooOld        the cluster uses a version that this release does not support
 ├── Stopped                  this server has shut down; the text gives the request's outcome
@@ -111,6 +112,14 @@ class SessionExpired(QuorumError):
         self.never_happened = never_happened
 
 
+class ClusterRecovered(QuorumError):
+    """The cluster was recovered, or restored from a backup, since this client last used it.
+
+    Acknowledged writes may be lost, so read again what you rely on. A client raises this once, and
+    so does each of its watches. Further calls go to the recovered cluster.
+    """
+
+
 class MachineFailed(QuorumError):
     """The state machine raised or broke its contract. The server stops: fix it, then restart."""
 
@@ -165,7 +174,7 @@ class SnapshotFailed(StorageError):
 class CorruptJournal(StorageError):
     """Damage that no crash explains. Nothing was changed: restore the file, or replace the server.
 
-    To replace it run `python -m quorum.replace DIRECTORY`, which sets the directory aside; then
+    To replace it run `python -m quorum.replace DIRECTORY`, which sets its files aside; then
     start the server again, and it receives the state from the leader. The attributes repeat the
     details of the message for programs.
     """

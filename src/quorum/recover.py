@@ -2,20 +2,20 @@
 
 Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
 what was committed. So this is an unsafe operation, for the case that the disks of a majority will
-never come back. It takes the directory of ONE surviving server, which must not run, and appends a
-new configuration to the end of its log, in a term that none of the old servers will reach. When the
-server starts again it uses that configuration, and all that is in its log counts as committed.
+never come back. It takes the directory of ONE surviving server, which must not run, and makes it a
+new cluster with a new ID. All that is in its log counts as committed. Sessions end, clients notice
+the change, and no index is used twice (see `quorum.core.lineage`).
 
     1. Stop all servers that are left. Run this on each of them, with --members and its own name,
        without --yes: it changes nothing, and tells where the log ends. Choose the one whose last
        entry has the highest term; among equals, the highest index.
     2. Run it on that one again, with --yes.
-    3. Start it, and add new servers under new names, with empty directories, as usual.
-    4. Never start the other old servers on their old disks again. A majority of them would be a
-       second cluster that knows nothing of this one.
+    3. Start it, and add the other servers with empty directories, as usual.
+    4. Never start the other servers on their old disks again. The new cluster refuses them, but a
+       majority of them would go on as the old one.
 
-Without --yes nothing is changed. With it the directory is copied first, to
-DIRECTORY.before-recovery.
+Without --yes nothing is changed. With it the files are copied first, by default into the folder
+DIRECTORY/before-recovery-1, so the directory may be a mount point.
 
 The exit status is 0 if it was done (or could be done), 1 if it was refused, 2 for invalid
 arguments.
@@ -29,66 +29,68 @@ from argparse import ArgumentParser, ArgumentTypeError, RawDescriptionHelpFormat
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from attrs import evolve, frozen
+import trio
+from attrs import frozen
 
 from quorum.core.effects import Persist
 from quorum.core.events import Recovered
-from quorum.core.messages import Entries, Index, Kind, Members, Term
+from quorum.core.log import Log
+from quorum.core.messages import Index, Members
 from quorum.errors import QuorumError, StorageError
+from quorum.storage import Storage
 from quorum.storage.disk import Disk, RealDisk
-from quorum.storage.journal_files import JournalFiles, Layout, read_segments
+from quorum.storage.journal_files import (
+    JournalFiles,
+    Layout,
+    data_files,
+    read_segments,
+    unused_folder,
+)
 from quorum.storage.record_bodies import Opening
 from quorum.storage.record_format import read_record
-from quorum.storage.recovery import corrupt, parse, recover
+from quorum.storage.recovery import corrupt, parse
 from quorum.storage.replay import Outline
+from quorum.trio.recovery import begin_recovery
 from quorumkit.addresses import parse_address
 
-TERM_LEAP = 1 << 20
-"""Added to the survivor's term: others that still run elections must not reach the new one."""
+__all__ = ["recover"]
+
+
+async def recover(storage: Storage, members: Members, *, first_index: Index | None = None) -> None:
+    """Do for any storage what the command does for a directory, but without making a copy.
+
+    Args:
+        storage: the storage of a server that does not run. It is loaded and closed.
+        members: the members of the new cluster; best this server alone.
+        first_index: the index at which the new log begins. It must exceed every index that any
+            cluster with this data has reached; None: the time in microseconds.
+
+    Raises:
+        ConfigError: this server is not one of the voters, or the first index is not beyond its log.
+        StorageError: the storage is damaged or in use.
+
+    """
+    try:
+        found, node = await storage.load(), getattr(storage, "node", None)
+        await storage.persist([begin_recovery(found, node, members, first_index)])
+    finally:
+        with trio.CancelScope(shield=True):
+            await storage.close()
 
 
 @frozen
 class Plan:
-    """The state of a surviving server's directory, and the planned change."""
+    """The state of a surviving server's directory, and the write that begins its recovery."""
 
     layout: Layout
     found: Recovered
-    before: Members
-    before_index: Index
-    after: Members
-
-    @property
-    def last_index(self) -> Index:
-        """The last index of the survivor's log."""
-        return self.found.entries.last
-
-    @property
-    def last_term(self) -> Term:
-        """The term of its last entry."""
-        entries = self.found.entries
-        return entries.terms[-1] if entries else self.found.base_term
-
-    @property
-    def order(self) -> Persist:
-        """The write that appends the new configuration in a new term."""
-        entries, term = self.found.entries, self.found.term + TERM_LEAP
-        stamp = entries.stamps[-1] if entries else self.found.mark.stamp
-        payload = self.after.to_bytes()
-        run = Entries(entries.last + 1, (term,), (stamp,), bytes([Kind.MEMBERS]), (payload,))
-        return Persist(1, term, self.layout.node, run)
-
-    @property
-    def backup(self) -> Path:
-        """The path of the directory's backup."""
-        directory = self.layout.directory.resolve()
-        return directory.with_name(f"{directory.name}.before-recovery")
+    order: Persist
 
 
-def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
-    """Read the directory and plan the recovery, without changing anything.
-
-    Raise StorageError if a server runs here, the journal is damaged, or the members leave it out.
-    """
+def examine(
+    directory: Path, members: Members, *, disk: Disk, first_index: Index | None = None
+) -> Plan:
+    """Read the directory and plan the recovery, without changing anything; see `recover`."""
     if not any(name.startswith("journal-") for name in disk.names(directory)):
         raise StorageError(f"{directory} has no journal: it is not a server's data directory")
     try:
@@ -97,40 +99,28 @@ def examine(directory: Path, members: Members, *, disk: Disk) -> Plan:
         raise StorageError(f"a server runs on {directory}: stop it first") from None
     try:
         owner = _owner(directory, disk)
-        segments = read_segments(disk, directory)
-        recovery = recover(segments, node=owner.node, cluster=owner.cluster)
-        found = recovery.replay.recovered()
-        JournalFiles(Layout(directory, owner.node, owner.cluster), Outline(), disk).check()
-    except ValueError as error:
-        raise corrupt(str(directory), 0, str(error)) from error
+        layout = Layout(directory, owner.node, owner.cluster)
+        found = JournalFiles(layout, Outline(), disk).check()
     finally:
         lock.close()
-    if owner.node not in members.voters:
-        raise StorageError(
-            f"{directory} belongs to {owner.node!r}, which --members leaves out: it is the only "
-            f"one that has the data"
-        )
-    before, index = found.mark.members, found.mark.members_index
-    for at, payload in found.entries.of_kind(Kind.MEMBERS):
-        before, index = Members.from_bytes(payload), at
-    addresses = {**dict(before.addresses), **dict(members.addresses)}
-    kept = tuple(pair for pair in addresses.items() if pair[0] in members.voters)
-    layout = Layout(directory, owner.node, owner.cluster)
-    after = evolve(members, addresses=kept, cluster_id=before.cluster_id)
-    return Plan(layout, found, before, index, after)
+    return Plan(layout, found, begin_recovery(found, owner.node, members, first_index))
 
 
 def describe(plan: Plan) -> Iterator[str]:
     """Yield lines that describe the current state, the plan and the possible data loss."""
-    last = plan.last_index
+    found, entry = plan.found, plan.order.entries
+    assert entry is not None, "a recovery appends a configuration"
+    log, after = Log(found.mark, found.entries, found.base_term), entry.payloads[0]
+    last, members = log.last_index, Members.from_bytes(after)
     kept = f"everything up to entry {last}" if last else "nothing: its log is empty"
-    others = tuple(name for name in plan.before.everyone if name != plan.layout.node)
+    others = tuple(name for name in log.members.everyone if name != plan.layout.node)
     yield (
-        f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {plan.found.term}, "
-        f"last entry {last} of term {plan.last_term}, snapshot at {plan.found.mark.index}"
+        f"server {plan.layout.node!r} of cluster {plan.layout.cluster!r}: term {found.term}, "
+        f"last entry {last} of term {log.last_term}, snapshot at {found.mark.index}"
     )
-    yield f"configuration in force, of entry {plan.before_index}: {_names(plan.before)}"
-    yield f"new configuration, at entry {last + 1} of term {plan.order.term}: {_names(plan.after)}"
+    yield f"configuration in force, of entry {log.members_index}: {_names(log.members)}"
+    yield f"new configuration, at entry {last + 1} of term {plan.order.term}: {_names(members)}"
+    yield f"new cluster ID: {members.cluster_id}"
     yield ""
     yield f"Kept: {kept}, whether or not a majority had it. All of it will count as committed,"
     yield "  so a proposal may happen whose caller was told that it never would, or might not."
@@ -141,21 +131,19 @@ def describe(plan: Plan) -> Iterator[str]:
     yield f"Never start again on their old disks: {', '.join(others) or 'nobody else'}."
 
 
-def perform(plan: Plan, *, disk: Disk) -> None:
-    """Copy the directory, then append the new configuration to the journal, durably.
-
-    Raise StorageError, and leave the journal as it was, if a copy is there or the journal changed.
-    """
-    if plan.backup.exists():
-        raise StorageError(
-            f"{plan.backup} is there already, from an earlier recovery: move it away first"
-        )
-    unfinished = plan.backup.with_name(f"{plan.backup.name}.new")
+def copy_files(directory: Path, copy: Path) -> None:
+    """Copy the journal and the snapshots into a new folder; after an error there is none."""
+    copy.mkdir(mode=0o700)
     try:
-        shutil.copytree(plan.layout.directory, unfinished)
-        unfinished.rename(plan.backup)
-    finally:
-        shutil.rmtree(unfinished, ignore_errors=True)  # an incomplete copy is useless
+        for name in data_files(RealDisk(), directory):
+            shutil.copy(directory / name, copy / name)
+    except BaseException:
+        shutil.rmtree(copy, ignore_errors=True)
+        raise
+
+
+def perform(plan: Plan, *, disk: Disk) -> None:
+    """Append the new configuration to the journal, durably, unless the journal has changed."""
     files = JournalFiles(plan.layout, Outline(), disk)
     found, _ = files.load()
     try:
@@ -208,8 +196,7 @@ def _members(text: str) -> Members:
     return Members(voters=names, addresses=addresses.items())
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; see the module's docstring."""
+def _parser() -> ArgumentParser:
     parser = ArgumentParser(
         prog="python -m quorum.recover",
         description=__doc__,
@@ -228,23 +215,29 @@ def main(arguments: Sequence[str] | None = None) -> int:
         action="store_true",
         help="make the change; without this option it is only described",
     )
-    options = parser.parse_args(arguments)
-    write = sys.stdout.write
-    disk = RealDisk()
+    parser.add_argument("--copy-to", type=Path, help="a new folder for the copy of the files")
+    parser.add_argument("--first-index", type=int, help="by default the time in microseconds")
+    return parser
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; see the module's docstring."""
+    options = _parser().parse_args(arguments)
+    directory, disk, write = options.directory, RealDisk(), sys.stdout.write
     try:
-        plan = examine(options.directory, options.members, disk=disk)
+        plan = examine(directory, options.members, disk=disk, first_index=options.first_index)
         for line in describe(plan):
             write(f"{line}\n")
         if not options.yes:
             write("\nNothing was changed. To do it, run this again with --yes.\n")
             return 0
+        copy = options.copy_to or unused_folder(disk, directory, "before-recovery")
+        copy_files(directory, copy)
         perform(plan, disk=disk)
-    except (QuorumError, OSError, shutil.Error) as error:
+    except (QuorumError, OSError) as error:
         write(f"refused: {error}\n")
         return 1
-    write(
-        f"\nDone. The directory as it was is in {plan.backup}. Start the server, then add others.\n"
-    )
+    write(f"\nDone. The files as they were are in {copy}. Start the server, then add others.\n")
     return 0
 
 

@@ -6,10 +6,10 @@ has a new server ID. It receives the state from the leader, and votes again when
 
     1. Run this without --yes. It describes the damage and changes nothing. It never touches an
        intact directory.
-    2. Run it again with --yes. The directory becomes DIRECTORY.damaged, and an empty one takes its
-       place.
+    2. Run it again with --yes. The files are moved into the folder DIRECTORY/damaged-1, so the
+       directory may be a mount point.
     3. Start the server with its usual name and settings.
-    4. When it is ready, you can delete DIRECTORY.damaged.
+    4. When it is ready, you can delete that folder.
 
 A majority of the servers must be intact and running. If not, see `quorum.recover`.
 
@@ -21,13 +21,20 @@ from __future__ import annotations
 import sys
 from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from attrs import frozen
 
 from quorum.errors import CorruptJournal, QuorumError, StorageError
 from quorum.storage.disk import Disk, RealDisk
-from quorum.storage.journal_files import JournalFiles, Layout, read_segments
+from quorum.storage.journal_files import (
+    JournalFiles,
+    Layout,
+    data_files,
+    read_segments,
+    unused_folder,
+)
 from quorum.storage.record_bodies import Opening, unpack_body
 from quorum.storage.record_format import read_record
 from quorum.storage.replay import Outline
@@ -41,18 +48,13 @@ class Damage:
     owner: Opening | None
     """The record that names the directory's owner; None if none is readable."""
     error: CorruptJournal
-
-    @property
-    def aside(self) -> Path:
-        """The path to which the directory is moved."""
-        directory = self.directory.resolve()
-        return directory.with_name(f"{directory.name}.damaged")
+    aside: Path
+    """The folder into which the files are moved."""
 
 
 def examine(directory: Path, *, disk: Disk) -> Damage:
     """Find the damage, read-only. Raise StorageError if there is none or a server is running."""
-    names = disk.names(directory)
-    if not any(name.startswith(("journal-", "snapshot-")) for name in names):
+    if not data_files(disk, directory):
         raise StorageError(f"{directory} has no journal: it is not a server's data directory")
     try:
         lock = disk.lock(directory / "lock")
@@ -68,7 +70,7 @@ def examine(directory: Path, *, disk: Disk) -> Damage:
             f"nothing is wrong with {directory}: start the server on it. To take a sound server "
             f"out of the cluster, change the members"
         )
-    return Damage(directory, owner, error)
+    return Damage(directory, owner, error, unused_folder(disk, directory, "damaged"))
 
 
 def describe(damage: Damage) -> Iterator[str]:
@@ -83,17 +85,23 @@ def describe(damage: Damage) -> Iterator[str]:
         yield f"Up to entry {error.intact} it can be read. What came after, and votes since, are"
         yield "  lost here. What was committed is on other servers, as long as a majority is sound."
     yield ""
-    yield f"With --yes the directory becomes {damage.aside}, and an empty one takes its place. Then"
-    yield "  start the server under its usual name: it receives the state from the leader."
+    yield f"With --yes the files are moved into {damage.aside}."
+    yield "Then start the server under its usual name: it receives the state from the leader."
 
 
-def perform(damage: Damage) -> None:
-    """Set the directory aside, and put an empty one in its place, durably."""
-    if damage.aside.exists():
-        raise StorageError(f"{damage.aside} is there already: move it away first")
-    damage.directory.resolve().rename(damage.aside)
-    RealDisk().make_directory(damage.directory)
-    RealDisk().sync_directory(damage.directory.resolve().parent)
+def perform(damage: Damage, *, disk: Disk) -> None:
+    """Move the files aside, durably.
+
+    The oldest segment goes first. So what an interruption leaves is either complete or noticed as
+    damaged, and never a journal that lacks only its newest votes and entries.
+    """
+    directory = damage.directory
+    with closing(disk.lock(directory / "lock")):
+        disk.make_directory(damage.aside)
+        for name in data_files(disk, directory):
+            disk.rename(directory / name, damage.aside / name)
+            disk.sync_directory(damage.aside)
+            disk.sync_directory(directory)
 
 
 def _owner(directory: Path, disk: Disk) -> Opening | None:
@@ -142,11 +150,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         if not options.yes:
             write("\nNothing was changed. To do it, run this again with --yes.\n")
             return 0
-        perform(damage)
+        perform(damage, disk=RealDisk())
     except (QuorumError, OSError) as error:
         write(f"refused: {error}\n")
         return 1
-    write(f"\nDone: {damage.aside} has the old data, {options.directory} is empty.\n")
+    write(f"\nDone: {damage.aside} has the old data. Start the server.\n")
     return 0
 
 

@@ -10,12 +10,13 @@ import pytest
 from quorum.core.effects import Trim
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.inspect import main as inspect
-from quorum.recover import TERM_LEAP, main
+from quorum.recover import main
 from quorum.storage.disk import RealDisk
 from quorum.storage.journal_files import JournalFiles, Layout
 from quorum.storage.replay import Outline
 from quorum.storage.snapshot_file import snapshot_name
 from quorum.testing.storages import entries, write
+from quorum.trio.recovery import TERM_LEAP
 
 OLD = Members(("n1", "n2", "n3"), addresses=(("n1", "h1:1"), ("n2", "h2:2")))
 
@@ -38,7 +39,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def content(directory: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in directory.iterdir()}
+    return {path.name: path.read_bytes() for path in directory.glob("[js]*")}
 
 
 def test_nothing_is_changed_without_yes(
@@ -62,15 +63,16 @@ def test_nothing_is_changed_without_yes(
 def test_the_new_configuration_is_the_last_entry(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The log is kept, the hard state allows no other vote, and there is a backup."""
+    """The log is kept, the term leaps, and there is a copy inside the directory."""
     before = content(directory)
 
     assert main([str(directory), "--members", "n1=here:7,n9=there:8", "--yes"]) == 0
-    assert before == content(directory.with_name("data.before-recovery"))
+    assert before == content(directory / "before-recovery-1")
+    assert [directory] == list(directory.parent.iterdir())
     files = open_files(directory)
     found, _ = files.load()
     files.close()
-    assert (3 + TERM_LEAP, "n1") == (found.term, found.vote)
+    assert (3 + TERM_LEAP, None) == (found.term, found.vote)
     assert entries(1, 1, 1, 1, 2) == found.entries.slice(1, 5)
     last = list(found.entries)[-1]
     assert (5, 3 + TERM_LEAP, Kind.MEMBERS) == (last.index, last.term, last.kind)
@@ -141,34 +143,41 @@ def test_members_without_the_survivor_are_refused(
     assert before == content(directory)
 
 
-def test_an_older_copy_is_not_overwritten(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """Before a second recovery the operator must move the first backup."""
-    assert main([str(directory), "--members", "n1", "--yes"]) == 0
-    before = content(directory)
-    assert main([str(directory), "--members", "n1", "--yes"]) == 1
-    assert "move it away first" in capsys.readouterr().out
-    assert before == content(directory)
+def test_an_older_copy_is_not_overwritten(directory: Path) -> None:
+    """Each recovery has a copy of its own, and `--copy-to` needs a new folder."""
+    recover = [str(directory), "--members", "n1", "--yes"]
+    first = content(directory)
+    assert main(recover) == 0
+    second = content(directory)
+    assert main([*recover, "--copy-to", str(directory / "before-recovery-1")]) == 1
+    assert main(recover) == 0
+    assert first == content(directory / "before-recovery-1")
+    assert second == content(directory / "before-recovery-2")
 
 
-def test_an_incomplete_backup_is_discarded(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After a full disk, a second attempt makes a complete backup."""
-    before = content(directory)
+def test_an_incomplete_copy_is_discarded(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a full disk nothing has changed, and the copy can go to another place."""
+    recover = [str(directory), "--members", "n1", "--yes"]
+    before, elsewhere = content(directory), directory.with_name("copy")
 
     def copy_some(source: Path, target: Path) -> None:
-        target.mkdir()
-        (target / "lock").touch()
+        target.touch()
         raise OSError("no space")
 
     with monkeypatch.context() as patch:
-        patch.setattr(shutil, "copytree", copy_some)
-        assert main([str(directory), "--members", "n1", "--yes"]) == 1
-    assert [directory] == list(directory.parent.iterdir())
-    assert main([str(directory), "--members", "n1", "--yes"]) == 0
-    assert before == content(directory.with_name("data.before-recovery"))
+        patch.setattr(shutil, "copy", copy_some)
+        assert main(recover) == 1
+    assert main([*recover, "--copy-to", str(elsewhere)]) == 0
+    assert before == content(elsewhere)
+    assert [] == list(directory.glob("before-recovery*"))
+
+
+def test_a_first_index_within_the_log_is_refused(
+    directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Indexes would be used twice, as after a recovery with a clock that is far behind."""
+    assert main([str(directory), "--members", "n1", "--yes", "--first-index", "5"]) == 1
+    assert "correct this machine's clock" in capsys.readouterr().out
 
 
 def test_damage_is_refused(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:

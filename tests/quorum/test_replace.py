@@ -40,7 +40,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def content(directory: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes() for path in directory.iterdir()}
+    return {path.name: path.read_bytes() for path in directory.glob("[js]*")}
 
 
 def flip(path: Path, position: int | None = None) -> None:
@@ -93,7 +93,7 @@ def test_nothing_is_changed_without_yes(
 def test_the_directory_is_set_aside(
     directory: Path, what: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """For any damage, an empty directory takes its place and nothing is deleted."""
+    """For any damage, the files move into a folder inside the directory, and the server starts."""
     match what:
         case "record":
             flip(journals(directory)[-2])
@@ -106,10 +106,14 @@ def test_the_directory_is_set_aside(
     before = content(directory)
     assert main([str(directory), "--yes"]) == 0
     assert "Done: " in capsys.readouterr().out
-    assert before == content(directory.with_name("data.damaged"))
-    assert [] == list(directory.iterdir())
+    assert before == content(directory / "damaged-1")
+    assert {} == content(directory)
+    assert [directory] == list(directory.parent.iterdir())
     assert main([str(directory), "--yes"]) == 1
     assert "has no journal" in capsys.readouterr().out
+    files = open_files(directory)
+    assert 0 == files.load()[0].entries.last
+    files.close()
 
 
 def test_a_sound_directory_is_left_alone(
@@ -122,7 +126,7 @@ def test_a_sound_directory_is_left_alone(
     assert before == content(directory)
 
 
-def test_a_directory_in_use_or_set_aside_before_is_refused(
+def test_a_directory_in_use_and_older_damage_are_left_alone(
     directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The running server, and the older damage, are left as they are."""
@@ -132,8 +136,7 @@ def test_a_directory_in_use_or_set_aside_before_is_refused(
     assert "a server runs on" in capsys.readouterr().out
     files.close()
     flip(journals(directory)[0], 10)
-    directory.with_name("data.damaged").mkdir()
+    (directory / "damaged-1").mkdir()
     before = content(directory)
-    assert main([str(directory), "--yes"]) == 1
-    assert "move it away first" in capsys.readouterr().out
-    assert before == content(directory)
+    assert main([str(directory), "--yes"]) == 0
+    assert before == content(directory / "damaged-2")

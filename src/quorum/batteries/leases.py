@@ -19,7 +19,7 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 
 from attrs import define, evolve, field, frozen
 
-from quorum import NOW, Expiring, Moment, QuorumError, command
+from quorum import NOW, ClusterRecovered, Expiring, Moment, QuorumError, command
 from quorum.machine.simple_types import record
 
 V = TypeVar("V")
@@ -67,7 +67,7 @@ class Leases(Expiring, Generic[V]):
 
     keys: dict[str, Lease[V]] = field(factory=dict)
     revision: int = 0
-    """The number of changes so far."""
+    """Counts changes, and leaps when the cluster is recovered."""
     history: list[Change[V]] = field(factory=list)
     deadlines: list[tuple[float, str]] = field(factory=list)
     """The keys that expire, sorted by time."""
@@ -152,6 +152,11 @@ class Leases(Expiring, Generic[V]):
             _, key = self.deadlines[0]
             self._record("expired", key, self._pop(key).value)
 
+    def _after_recovery(self, at: Moment) -> None:
+        """Skip the revisions that may have been lost, so that all watchers get `ChangesLost`."""
+        self.revision = max(self.revision, at.index)
+        self.history.clear()
+
     def _matches(self, key: str, version: int | None, at: Moment) -> bool:
         """Expire what is due, then compare the key's version."""
         self._expire(at.time)
@@ -193,7 +198,8 @@ class Changes:
         after: a revision, for example from `Leases.listing`; None: when the iteration begins.
 
     Raises:
-        ChangesLost: the watcher is more than `HISTORY_MAX` changes behind.
+        ChangesLost: the watcher is more than `HISTORY_MAX` changes behind, or the cluster was
+            recovered.
 
     """
 
@@ -245,6 +251,8 @@ class Changes:
         """Ask for fewer changes at a time if they do not fit into one reply to a client."""
         try:
             yield
+        except ClusterRecovered:
+            self._is_lost = True
         except ValueError:
             if self._limit == 1:
                 raise

@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 
 from attrs import define
 
-from quorum import command
+from quorum import Moment, command
 
 V = TypeVar("V")
 
@@ -20,7 +20,7 @@ class Value(Generic[V]):
 
     value: V | None = None
     version: int = 0
-    """Counts changes."""
+    """Counts changes, and leaps when the cluster is recovered."""
 
     @command
     def put(self, value: V) -> int:
@@ -44,3 +44,6 @@ class Value(Generic[V]):
     def versioned(self) -> tuple[int, V | None]:
         """Return the version and the value, for `replace`."""
         return self.version, self.value
+
+    def _after_recovery(self, at: Moment) -> None:
+        self.version = max(self.version, at.index)

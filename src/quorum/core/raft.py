@@ -74,6 +74,7 @@ from quorum.core.messages import (
     ReadIndexReply,
     RequestVote,
     ServerId,
+    SnapshotMark,
     Term,
     TimeoutNow,
     VoteReply,
@@ -171,6 +172,11 @@ class Raft:
     def identity(self) -> Identity:
         """The server ID and cluster ID that accompany each outgoing message."""
         return self._state.identity
+
+    @property
+    def snapshot_mark(self) -> SnapshotMark:
+        """The mark of the current snapshot."""
+        return self._state.log.mark
 
     def leased_index(self) -> tuple[Index, float]:
         """See `quorum.core.reads.leased_index`."""

@@ -26,6 +26,7 @@ from quorum.machine.state_machine import (
     prepare_restore,
     restore_bytes,
     snapshot_bytes,
+    tell_recovery,
     upgrade_machine,
 )
 
@@ -92,6 +93,10 @@ class Checked:
     def upgrade(self, version: int) -> None:
         """See `Versioned`."""
         upgrade_machine(self.machine, version)
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """See `NoticesRecovery`."""
+        tell_recovery(self.machine, index, stamp)
 
     def snapshot(self) -> SnapshotData:
         """Return the wrapped machine's snapshot unchanged, so checks can be turned on and off."""

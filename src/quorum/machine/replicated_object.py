@@ -31,7 +31,7 @@ from typing import Any, Generic, TypeVar, get_args, get_origin
 
 import cbor2
 
-from quorum.core.messages import Entries
+from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.commands import ARGUMENT_DEPTH_MAX, Command, Moment, Path, command_of, marked
 from quorum.machine.local_errors import describe, raise_if_local
@@ -119,6 +119,12 @@ class Replicated(Generic[S]):
     def upgrade(self, version: int) -> None:
         """See `Versioned`."""
         self.in_force = version
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of its parts."""
+        for path in self.paths:
+            if method := getattr(part_of(self.state, path), "_after_recovery", None):
+                method(Moment(index, stamp / 1000, self.in_force))
 
     def apply(self, entries: Entries) -> Sequence[bytes | Failed | WithoutResult]:
         """Call the methods; return their results as bytes."""

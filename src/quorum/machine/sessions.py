@@ -52,6 +52,7 @@ from quorum.machine.state_machine import (
     check_methods,
     machine_version,
     prepare_restore,
+    tell_recovery,
     upgrade_machine,
 )
 
@@ -184,6 +185,12 @@ class Sessions:
     def upgrade(self, version: int) -> None:
         """See `Versioned`."""
         upgrade_machine(self.machine, version)
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """See `NoticesRecovery`. All sessions end, because their newest results may be lost."""
+        self._sessions.clear()
+        self._deadlines.clear()
+        tell_recovery(self.machine, index, stamp)
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""

@@ -94,6 +94,21 @@ class Versioned(Protocol):
         ...
 
 
+@runtime_checkable
+class NoticesRecovery(Protocol):
+    """An optional interface of a `StateMachine` that hands out numbers, or promises to clients."""
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """Prepare the state for a cluster that was recovered, or restored from a backup.
+
+        Commands that followed this state may be lost, although clients have their results. `index`
+        exceeds the index of each of them: continue counters from there, so that no version is used
+        twice. `stamp` is the cluster time in milliseconds. It is called on one server, before it
+        serves requests; the others receive the resulting state.
+        """
+        ...
+
+
 def check_methods(machine: StateMachine) -> None:
     """Raise `ConfigError` if a method of `StateMachine` is missing or async."""
     if isinstance(machine, type):
@@ -118,6 +133,12 @@ def upgrade_machine(machine: StateMachine, version: int) -> None:
     """Switch a state machine to a version, if it is `Versioned`."""
     if isinstance(machine, Versioned):
         machine.upgrade(version)
+
+
+def tell_recovery(machine: StateMachine, index: Index, stamp: int) -> None:
+    """Call `NoticesRecovery.after_recovery`, if the state machine has it."""
+    if isinstance(machine, NoticesRecovery):
+        machine.after_recovery(index, stamp)
 
 
 def switch_version(machine: StateMachine, version: int, index: Index) -> None:

@@ -4,6 +4,8 @@
     journal-0000000007       segments of the journal; see `quorum.storage.record_format`
     snapshot-<index>-<term>  see `quorum.storage.snapshot_file`
     *.new                    unfinished files; each gets its final name when it is complete
+    damaged-1/               files that `quorum.replace` has set aside; the server ignores them
+    before-recovery-1/       a copy that `quorum.recover` has made; the same
 
 Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
 continues the last segment, so restarts need no space. A new segment begins when the last one is
@@ -97,6 +99,17 @@ def read_segments(disk: Disk, directory: Path) -> Iterator[Segment]:
         prefix, _, number = name.partition("-")
         if prefix == "journal" and number.isdecimal():
             yield Segment(int(number), name, disk.read(directory / name))
+
+
+def data_files(disk: Disk, directory: Path) -> list[str]:
+    """Return the names of the segments, oldest first, and then those of the snapshots."""
+    return [name for name in disk.names(directory) if name.startswith(("journal-", "snapshot-"))]
+
+
+def unused_folder(disk: Disk, directory: Path, purpose: str) -> Path:
+    """Return the path for a new folder inside the directory, which may be a mount point."""
+    names = disk.names(directory)
+    return directory / next(name for n in count(1) if (name := f"{purpose}-{n}") not in names)
 
 
 class JournalFiles:
@@ -232,11 +245,12 @@ class JournalFiles:
             raise corrupt(name, 0, str(error), directory=place) from error
         return SnapshotFile(source, found.start, found.size)
 
-    def check(self) -> None:
-        """Look for damage, also in the snapshot in force; nothing is opened or changed."""
-        mark = self._read()[0].replay.outline.mark
-        if mark.index > 0:
-            self.open_snapshot(mark).close()
+    def check(self) -> Recovered:
+        """Look for damage, also in the snapshot in force, and return the state. Change nothing."""
+        _, recovered = self._read()
+        if recovered.mark.index > 0:
+            self.open_snapshot(recovered.mark).close()
+        return recovered
 
     # Opening a directory.
 

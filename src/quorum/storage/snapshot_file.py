@@ -133,11 +133,11 @@ class Draft:
             self._file.sync()
             self._synced = self.size
 
-    def save(self) -> None:
-        """Make the snapshot durable; it replaces one with the same mark."""
+    def save(self, name: str = "") -> None:
+        """Make the snapshot durable, by default under its mark's name; it replaces that file."""
         assert self._file is not None, "a discarded draft cannot be saved"
         self._file.write_at(pack_snapshot_head(self._mark, self.size, self._checksum), 0)
-        name = snapshot_name(self._mark)
+        name = name or snapshot_name(self._mark)
         finish(self._disk, self._file, self._path, name, sync=self._sync)
         self._saved = True
 

@@ -20,7 +20,7 @@ import trio
 
 from quorum.core.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
-from quorum.core.events import Applied
+from quorum.core.events import Applied, Recovered
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
 from quorum.errors import MachineFailed, StorageError
 from quorum.log import log_event
@@ -76,6 +76,13 @@ class Applier:
             return ()
         self._apply(order.entries)
         return (Applied(self.index),)
+
+    async def replay(self, found: Recovered) -> None:
+        """Restore a storage's snapshot, and apply its whole log, committed or not."""
+        mark, entries = found.mark, found.entries
+        if mark.index:
+            await self._restore(mark)
+        await self._apply_slices(entries.slice(mark.index + 1, entries.last + 1))
 
     async def wait(self, index: Index) -> None:
         """Wait until the machine has applied the entry at `index`."""

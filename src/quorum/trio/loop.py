@@ -101,7 +101,7 @@ class Loop:
         self._sender = SnapshotSender(
             self.id, storage, links, self.snapshots, self.inbox, self.counters
         )
-        self._storage = storage
+        self.storage = storage
         self._links = links
         self._nursery: trio.Nursery | None = None
         self._stop: Callable[[], None] | None = None
@@ -309,7 +309,7 @@ class Loop:
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
         """See `Receiver.receive_snapshot`."""
-        return await self._storage.receive_snapshot(mark)
+        return await self.storage.receive_snapshot(mark)
 
     async def snapshot_received(
         self, sender: NodeId, message: InstallSnapshot, snapshot: IncomingSnapshot

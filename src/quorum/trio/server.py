@@ -7,8 +7,9 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from logging import WARNING
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -18,7 +19,7 @@ import trio
 from quorum.config import Config
 from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
-from quorum.core.messages import Index, Members, NodeId, Term, check_name
+from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ConfigError, QuorumError
 from quorum.log import log_event
@@ -30,10 +31,13 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.net.link import Link
-from quorum.storage import Storage
+from quorum.storage import Storage, StoredSnapshot
+from quorum.storage.disk import Disk
+from quorum.trio.backup_file import write_backup
 from quorum.trio.counters import Counters
 from quorum.trio.futures import Waiter, stopped
 from quorum.trio.loop import Loop
+from quorum.trio.recovery import finish_recovery
 from quorumkit.addresses import parse_address
 
 NO_LEADER_SECONDS_MIN = 5.0
@@ -215,6 +219,18 @@ class Server:
             await trio.lowlevel.checkpoint()
         return index
 
+    async def backup(self, path: str | Path, *, disk: Disk | None = None) -> Index:
+        """Save the state to a file for `quorum.backup.restore`; return the index of its last entry.
+
+        The file has all commands that were complete before this call. It replaces an existing file
+        only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the
+        errors of `read_barrier` and `take_snapshot`.
+        """
+        mark, snapshot = await open_current_snapshot(self)
+        with closing(snapshot):
+            await write_backup(Path(path), mark, snapshot, disk)
+        return mark.index
+
     def _best_successor(self) -> NodeId:
         statistics = self.statistics()
         match, voters = dict(statistics.match), statistics.members.voters
@@ -284,6 +300,15 @@ class Server:
             await self._loop.announcement.wait()
             self._pending.raise_if_closed()
         return self._loop.announced
+
+
+async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:
+    """Take and open a snapshot with all commands that were complete before this call."""
+    await server.read_barrier()
+    await server.take_snapshot()
+    loop = server._loop  # noqa: SLF001 - not a method, because it is not public
+    mark = loop.core.snapshot_mark
+    return mark, await loop.storage.open_snapshot(mark)
 
 
 def _check_names(id: NodeId, storage: Storage, links: Link) -> None:
@@ -365,7 +390,7 @@ async def open_server(
     try:
         _check_names(id, storage, links)
         check_methods(machine)
-        recovered = await storage.load()
+        recovered = await finish_recovery(id, machine, storage, await storage.load())
         switch_version(machine, recovered.mark.version, recovered.mark.index)
         core = Raft(
             id,

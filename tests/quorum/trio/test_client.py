@@ -112,8 +112,8 @@ async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypa
     await servers.start("a")
     perform, cut = service.Service._perform, []
 
-    async def lossy(self, request):
-        result = await perform(self, request)
+    async def lossy(self, request, connection):
+        result = await perform(self, request, connection)
         if request[0] in ("propose", "change") and request[:4] not in cut:
             cut.append(request[:4])
             raise quorum.ProtocolError("cut by the test")

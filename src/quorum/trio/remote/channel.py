@@ -10,8 +10,10 @@ from typing import Any, Final
 
 import trio
 
-from quorum.core.messages import Members
+from quorum.core.lineage import succeeds
+from quorum.core.messages import ClusterId, Members
 from quorum.errors import (
+    ClusterRecovered,
     ConfigError,
     Indeterminate,
     ProposalError,
@@ -63,6 +65,19 @@ class _Line:
             del self.waiters[number]
 
 
+class View:
+    """The cluster that a caller has used last. It is told once when that has been recovered."""
+
+    def __init__(self) -> None:
+        self._cluster_id = ""
+
+    def move_to(self, cluster_id: ClusterId) -> None:
+        """Note the cluster that the next request goes to; raise `FinalError` if it is another."""
+        before, self._cluster_id = self._cluster_id, cluster_id
+        if before and before != cluster_id:
+            raise FinalError(_recovered)
+
+
 class Channel:
     """Sends each request once, to the server that answered last."""
 
@@ -80,7 +95,7 @@ class Channel:
         self._numbers = count(1)
         self._line: _Line | None = None
 
-    async def request(self, seconds: float, *fields: object) -> Any:
+    async def request(self, view: View, seconds: float, *fields: object) -> Any:
         """Make one attempt with a timeout, and return its result.
 
         Raises `Unavailable` if the request had no effect, and `Indeterminate` if that is unknown.
@@ -88,6 +103,7 @@ class Channel:
         number, line = next(self._numbers), self._open_line()
         message = protocol.pack(number, *fields)
         await line.dialled.wait()
+        view.move_to(self._cluster_id)
         try:
             with trio.fail_after(seconds):
                 result = protocol.result_of(await line.exchange(number, message))
@@ -99,9 +115,13 @@ class Channel:
         return result
 
     def learn(self, members: Members) -> None:
-        """Add the members' addresses to the given ones; refuse a server of another cluster."""
-        if self._cluster_id and members.cluster_id != self._cluster_id:
-            raise WrongCluster(f"it is not a member of the cluster with ID {self._cluster_id}")
+        """Add the members' addresses to the given ones; refuse a server of another cluster.
+
+        A client follows its cluster through a recovery, and never returns to the old servers.
+        """
+        ours, theirs = self._cluster_id, members.cluster_id
+        if ours and theirs != ours and not succeeds(theirs, ours):
+            raise WrongCluster(f"it is not a member of the cluster with ID {ours}")
         self._cluster_id = members.cluster_id
         self._names = {address: name for name, address in members.addresses} | self._given
         in_turn = dict.fromkeys((*self._addresses, *self._names))
@@ -189,3 +209,11 @@ def _parse_server(text: str) -> tuple[str, str]:
 def _closed(in_doubt: bool) -> Stopped:  # noqa: FBT001 - see FinalError
     fate = "the request may have happened, or may yet" if in_doubt else "nothing was written"
     return Stopped(f"this client is closed; {fate}")
+
+
+def _recovered(in_doubt: bool) -> ClusterRecovered:  # noqa: FBT001 - see FinalError
+    fate = "may have happened before that" if in_doubt else "had no effect"
+    return ClusterRecovered(
+        f"the cluster was recovered, or restored from a backup, so acknowledged writes may be "
+        f"lost; this request {fate}: read the state again, and go on"
+    )

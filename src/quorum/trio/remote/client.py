@@ -9,17 +9,29 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from pathlib import Path as FilePath
 from random import Random
 from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
+import trio
 from attrs import frozen
 
+from quorum.core.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
-from quorum.errors import Indeterminate, Overloaded, Unavailable
+from quorum.errors import (
+    ClusterRecovered,
+    Indeterminate,
+    Overloaded,
+    ProposalError,
+    ProtocolError,
+    Unavailable,
+)
 from quorum.machine.commands import Path, command_of
 from quorum.net.tls import Tls
+from quorum.storage.disk import Disk
+from quorum.trio.backup_file import write_backup
 from quorum.trio.remote import protocol
-from quorum.trio.remote.channel import Channel
+from quorum.trio.remote.channel import Channel, View
 from quorum.trio.remote.methods import check_query, describe
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.session import LazySession
@@ -47,7 +59,10 @@ class _Calls:
     def __init__(self, channel: Channel, root: Any, timeout: float) -> None:
         self.channel, self.root = channel, root
         self.seconds = min(timeout, TIMEOUT)
-        self.attempt = partial(channel.request, self.seconds)
+        self.timeout, self.view = timeout, View()
+        self.backup_lock = trio.Lock()
+        """A server keeps one snapshot open for each client."""
+        self.attempt = partial(channel.request, self.view, self.seconds)
         self.retry: Callable[..., Awaitable[Any]] = partial(retry, random=Random(), timeout=timeout)
         self.session = LazySession(partial(self.attempt, "propose"), Random(), timeout)
 
@@ -57,6 +72,7 @@ class Client:
 
     Any task may use it. Calls go to one server, and are repeated at the others if that one fails.
     All of them raise `Unavailable` after the timeout of `connect`, and `Stopped` after its block.
+    The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
     """
 
     def __init__(self, calls: _Calls, path: Path = ()) -> None:
@@ -82,7 +98,10 @@ class Client:
             CommandFailed: the method raised an exception.
 
         """
-        return await anext(self.watch(query, *args, **kwargs))
+        check_query(query)
+        return await anext(
+            _Watch(self._calls, self._path, query, args, kwargs, view=self._calls.view)
+        )
 
     def watch(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -90,10 +109,11 @@ class Client:
         """Iterate over the results of `read`: the current one, and each later one that differs.
 
         Of several quick changes only the last may be seen. Results never go back in time, also if
-        the server changes. The iterator can be used again after `Unavailable`.
+        the server changes. The iterator can be used again after `Unavailable`, and after
+        `ClusterRecovered`, which says that the next result may be older than the last one.
         """
         check_query(query)
-        return _Watch(self._calls, self._path, query, args, kwargs)
+        return _Watch(self._calls, self._path, query, args, kwargs, view=View())
 
     def part(self, choose: Callable[[Any], object]) -> Client:
         """Return the client for the object in a field: `client.part(lambda app: app.stock)`."""
@@ -128,6 +148,19 @@ class Client:
         """See `Server.transfer_leadership`. The client finds the leader by itself."""
         await self._calls.retry(partial(self._calls.attempt, "transfer", to or ""))
 
+    async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
+        """Save the cluster's state to a file on this machine; see `Server.backup`.
+
+        The timeout of `connect` limits the server's snapshot, but not the whole transfer.
+        """
+        calls = self._calls
+        begin = partial(calls.channel.request, calls.view, calls.timeout, "backup")
+        async with calls.backup_lock:
+            packed, size = await calls.retry(begin, writes=False)
+            mark = unpack_mark(packed)
+            await write_backup(FilePath(path), mark, _RemoteSnapshot(calls, mark.index, size), disk)
+        return mark.index
+
     async def _change(self, old: str, new: str, address: str) -> Index:
         in_doubt = False
 
@@ -153,8 +186,10 @@ class _Watch(AsyncIterator[R], Generic[R]):
         query: Callable[..., R],
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
+        *,
+        view: View,
     ) -> None:
-        self._calls = calls
+        self._calls, self._view = calls, view
         self._query = describe(calls.root, path, query)
         self._request = self._query.encode(path, 1, args, kwargs)
         self._seen = b""
@@ -162,7 +197,11 @@ class _Watch(AsyncIterator[R], Generic[R]):
     async def __anext__(self) -> R:
         answer = None
         while answer is None:
-            answer = await self._poll()
+            try:
+                answer = await self._poll()
+            except ClusterRecovered:
+                self._seen = b""
+                raise
         self._seen = protocol.digest(answer)
         result: R = self._query.decode_result(answer)
         return result
@@ -170,11 +209,36 @@ class _Watch(AsyncIterator[R], Generic[R]):
     async def _poll(self) -> Any:
         """Return a new answer or None. Retries do not wait for a change, so the timeout holds."""
         calls, request = self._calls, ("read", self._request, self._seen)
+        attempt = partial(calls.channel.request, self._view)
         if self._seen:
-            with suppress(Indeterminate, Overloaded, Unavailable, FinalError):
-                seconds = calls.seconds + protocol.POLL_SECONDS
-                return await calls.channel.request(seconds, *request, True)
-        return await calls.retry(partial(calls.attempt, *request, False), writes=False)
+            try:
+                with suppress(Indeterminate, Overloaded, Unavailable):
+                    return await attempt(calls.seconds + protocol.POLL_SECONDS, *request, True)
+            except FinalError as final:
+                raise final.make_error(False) from None
+        return await calls.retry(partial(attempt, calls.seconds, *request, False), writes=False)
+
+
+@frozen
+class _RemoteSnapshot:
+    """A `StoredSnapshot` that a server has opened for this client."""
+
+    calls: _Calls
+    index: Index
+    size: int
+
+    async def read(self, offset: int, size: int) -> bytes:
+        """Return the next part. The server chooses the same size, `CHUNK_BYTES`."""
+        try:
+            part: bytes = await self.calls.attempt("backup_part", self.index, offset)
+        except (ProposalError, FinalError) as error:
+            raise Unavailable(f"the backup was interrupted, take it again: {error}") from error
+        if len(part) != min(size, self.size - offset):
+            raise ProtocolError("the server has sent a part of the wrong size; no backup was saved")
+        return part
+
+    def close(self) -> None:
+        """Do nothing: the server closes it after the last part, or with the connection."""
 
 
 class _Fields:

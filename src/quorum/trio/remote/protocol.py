@@ -32,6 +32,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
         errors.Indeterminate,
         errors.Overloaded,
         errors.SessionExpired,
+        errors.SnapshotFailed,
         errors.Unavailable,
         TypeError,
         ValueError,

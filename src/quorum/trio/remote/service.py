@@ -12,14 +12,17 @@ from typing import Any, Final
 import cbor2
 import trio
 
-from quorum.errors import CommandFailed, ConfigError, Overloaded, ProtocolError
+from quorum.core.codec import pack_mark
+from quorum.core.messages import Index
+from quorum.errors import CommandFailed, ConfigError, Overloaded, ProtocolError, Unavailable
 from quorum.machine.replicated_object import Replicated, part_of
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
+from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
-from quorum.trio.server import Server
+from quorum.trio.server import Server, open_current_snapshot
 from quorumkit.nursery import background_tasks
 
 REQUEST_BYTES_MAX: Final = 128 << 20
@@ -46,15 +49,20 @@ class Service:
         state = machine and machine.state
         self._type = getattr(state, "__orig_class__", type(state))
         self._request_bytes = 0
+        self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
+        """The open snapshot of each client that is taking a backup, and its index."""
 
     async def serve(self, connection: Connection, names: tuple[str, ...] | None) -> None:
         """See `quorum.net.client_port.Serve`."""
-        async with background_tasks() as nursery:
-            if names is not None:
-                await self._check_member(connection, names)
-            while bodies := await connection.receive():
-                for body in bodies:
-                    nursery.start_soon(self._answer, connection, body)
+        try:
+            async with background_tasks() as nursery:
+                if names is not None:
+                    await self._check_member(connection, names)
+                while bodies := await connection.receive():
+                    for body in bodies:
+                        nursery.start_soon(self._answer, connection, body)
+        finally:
+            self._end_backup(connection)
 
     async def _check_member(self, connection: Connection, names: tuple[str, ...]) -> None:
         if {self._server.id, *self._server.statistics().members.everyone}.isdisjoint(names):
@@ -72,7 +80,7 @@ class Service:
         number, *request = protocol.unpack(body)
         self._request_bytes += len(body) + TASK_BYTES
         try:
-            reply = protocol.pack(number, None, await self._perform(request))
+            reply = protocol.pack(number, None, await self._perform(request, connection))
         except ProtocolError:
             raise
         except Exception as error:  # noqa: BLE001 - no request may stop the server
@@ -92,7 +100,7 @@ class Service:
         if self._request_bytes > REQUEST_BYTES_MAX:
             raise Overloaded("too many requests of clients are pending; nothing was written")
 
-    async def _perform(self, request: list[Any]) -> Any:
+    async def _perform(self, request: list[Any], connection: Connection) -> Any:
         self._check_memory()
         server = self._server
         match request:
@@ -111,6 +119,10 @@ class Service:
                 return await self._change(old, new, address, in_doubt=in_doubt)
             case ["transfer", str(to)]:
                 return await server.transfer_leadership(to or None)
+            case ["backup"]:
+                return await self._begin_backup(connection)
+            case ["backup_part", int(index), int(offset)] if offset >= 0:
+                return await self._read_backup(connection, index, offset)
             case _:
                 raise ProtocolError("it sent an unknown request")
 
@@ -152,6 +164,30 @@ class Service:
                     return answer
                 await self._server.wait_applied(self._server.applied_index + 1)
         return None
+
+    async def _begin_backup(self, connection: Connection) -> tuple[bytes, int]:
+        """Open a new snapshot for this client, and return its mark and its size."""
+        mark, snapshot = await open_current_snapshot(self._server)
+        self._end_backup(connection)
+        self._backups[connection] = mark.index, snapshot
+        return pack_mark(mark), snapshot.size
+
+    async def _read_backup(self, connection: Connection, index: Index, offset: int) -> bytes:
+        """Return a part of this client's snapshot, which is closed after its last part."""
+        if connection not in self._backups or self._backups[connection][0] != index:
+            raise Unavailable("the connection has changed during the backup")
+        _, snapshot = opened = self._backups.pop(connection)  # so that no other task closes it
+        try:
+            return await snapshot.read(offset, CHUNK_BYTES)
+        finally:
+            if offset + CHUNK_BYTES < snapshot.size and connection not in self._backups:
+                self._backups[connection] = opened
+            else:
+                snapshot.close()
+
+    def _end_backup(self, connection: Connection) -> None:
+        if connection in self._backups:
+            self._backups.pop(connection)[1].close()
 
     async def _change(self, old: str, new: str, address: str, *, in_doubt: bool) -> int:
         """Change the members, unless an earlier attempt of the client has done so."""

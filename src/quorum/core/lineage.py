@@ -1,0 +1,46 @@
+"""The ID of a recovered cluster: the ID of its bootstrap, and the index at which its log begins.
+
+A cluster that was recovered from one survivor, or restored from a backup, may lack committed
+entries. So it is a new cluster with a new ID, and the old servers and the new ones refuse each
+other. Its log leaps to an index that the old cluster cannot have reached, so that nothing that is
+derived from an index, such as a session ID or a fencing token, is used twice.
+
+    5d41402abc4b2a76                a cluster as it was bootstrapped
+    5d41402abc4b2a76-65ee3c1b2a400  the same data, recovered at the index 0x65ee3c1b2a400
+
+By default that index is the time of the recovery in microseconds. It thus also exceeds the indexes
+of an earlier recovery of the same data, which that data knows nothing about, unless a cluster has
+appended a million entries a second on average.
+"""
+
+from __future__ import annotations
+
+import re
+
+from quorum.core.messages import ClusterId, Index
+
+FIRST_INDEX_MAX = (1 << 60) - 1
+"""The highest index at which a recovered log can begin; it must fit into a cluster ID."""
+
+_RECOVERED = re.compile(r"(.*)-([0-9a-f]{1,15})")
+
+
+def recovered_id(old: ClusterId, first_index: Index) -> ClusterId:
+    """Return the ID of the cluster that continues the data of `old` from this index on."""
+    return f"{_split(old)[0]}-{first_index:x}"
+
+
+def first_index_of(cluster_id: ClusterId) -> Index:
+    """Return the index at which the log of a recovered cluster begins; 0 for any other cluster."""
+    return _split(cluster_id)[1]
+
+
+def succeeds(new: ClusterId, old: ClusterId) -> bool:
+    """Return whether `new` stems from the same bootstrap as `old`, and was recovered later."""
+    (new_origin, new_index), (old_origin, old_index) = _split(new), _split(old)
+    return new_origin == old_origin and new_index > old_index
+
+
+def _split(cluster_id: ClusterId) -> tuple[ClusterId, Index]:
+    match = _RECOVERED.fullmatch(cluster_id)
+    return (match[1], int(match[2], 16)) if match else (cluster_id, 0)

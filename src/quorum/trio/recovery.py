@@ -1,0 +1,111 @@
+"""Turns the data of one server into a new cluster, in two steps (see `quorum.core.lineage`).
+
+1. `quorum.recover` or `quorum.backup` appends a configuration with the new cluster ID to the log.
+2. At its next start the server applies the whole log, tells the state machine, and replaces the log
+   by a snapshot at the new cluster's first index. The tools cannot do that without the state
+   machine. Nothing is served meanwhile, and after a crash this step begins again.
+"""
+
+from __future__ import annotations
+
+from logging import WARNING
+from time import time_ns
+
+from attrs import evolve
+
+from quorum.config import Config
+from quorum.core.effects import Persist
+from quorum.core.events import Recovered
+from quorum.core.lineage import FIRST_INDEX_MAX, first_index_of, recovered_id
+from quorum.core.log import Log
+from quorum.core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark
+from quorum.errors import ConfigError, MachineFailed, StorageError
+from quorum.log import log_event
+from quorum.machine.state_machine import StateMachine, tell_recovery
+from quorum.storage import Storage
+from quorum.trio.applier import Applier
+from quorum.trio.counters import Counters
+from quorum.trio.inbox import Inbox
+from quorum.trio.pending import Pending
+from quorum.trio.snapshot_taker import SnapshotTaker
+
+TERM_LEAP = 1 << 20
+"""Added to the survivor's term, so that the new terms lie above those of the lost servers."""
+
+
+def begin_recovery(
+    found: Recovered, node: NodeId | None, members: Members, first_index: Index | None
+) -> Persist:
+    """Return the write that makes `members` a new cluster with the data of the server `node`.
+
+    Raise `ConfigError` if that server is no voter, or if `first_index` is not beyond its log.
+    """
+    if not members.voters or (node is not None and node not in members.voters):
+        raise ConfigError(
+            f"the data belongs to {node!r}, which the new voters leave out; nothing was changed: "
+            f"it is the only server that has the data"
+        )
+    log = Log(found.mark, found.entries, found.base_term)
+    old_id = log.members.cluster_id
+    index = time_ns() // 1000 if first_index is None else first_index
+    used = max(log.last_index + 1, first_index_of(old_id))
+    if not used < index <= FIRST_INDEX_MAX:
+        raise ConfigError(
+            f"the new log cannot begin at index {index}, which must be above {used} and below "
+            f"2**60; nothing was changed: correct this machine's clock, or give the first index"
+        )
+    addresses = dict(log.members.addresses) | dict(members.addresses)
+    new = evolve(
+        members,
+        addresses=[pair for pair in addresses.items() if pair[0] in members.everyone],
+        cluster_id=recovered_id(old_id, index),
+        server_ids=(),
+    )
+    term, kinds = found.term + TERM_LEAP, bytes([Kind.MEMBERS])
+    entry = Entries(log.last_index + 1, (term,), (log.last_stamp,), kinds, (new.to_bytes(),))
+    return Persist(0, term, None, entry)
+
+
+async def finish_recovery(
+    id: NodeId, machine: StateMachine, storage: Storage, found: Recovered
+) -> Recovered:
+    """Complete a recovery if one was begun, and return the state with which the server starts."""
+    mark = _first_mark(found)
+    if mark is None:
+        return found
+    inbox = Inbox()
+    taker = SnapshotTaker(machine, storage, inbox, Counters())
+    await Applier(machine, storage, Pending(Config()), inbox, taker).replay(found)
+    try:
+        tell_recovery(machine, mark.index, mark.stamp)
+        await storage.save_snapshot(mark, machine.snapshot())
+    except StorageError:
+        raise
+    except Exception as error:
+        raise MachineFailed(
+            f"the state machine raised {error!r:.400} while the recovery was completed; the data "
+            f"is unchanged: correct the machine, then restart"
+        ) from error
+    (await storage.open_snapshot(mark)).close()  # it is read back before it replaces the log
+    await storage.persist([Persist(0, found.term, found.vote, reset=mark)])
+    log_event(
+        WARNING,
+        "recovered",
+        "%(server)s begins the recovered cluster with ID %(cluster_id)s at index %(index)d",
+        server=id,
+        cluster_id=mark.members.cluster_id,
+        index=mark.index,
+    )
+    return evolve(found, mark=mark, entries=Entries(mark.index + 1), base_term=mark.term)
+
+
+def _first_mark(found: Recovered) -> SnapshotMark | None:
+    """Return the mark of the new cluster's first snapshot; None if no recovery is under way."""
+    entries = found.entries
+    if entries.kinds[-1:] != bytes([Kind.MEMBERS]):
+        return None
+    index = first_index_of(Members.from_bytes(entries.payloads[-1]).cluster_id)
+    if index <= entries.last:
+        return None
+    last = Log(found.mark, entries, found.base_term).mark_at(entries.last)
+    return evolve(last, index=index, members_index=index)

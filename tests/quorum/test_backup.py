@@ -1,0 +1,167 @@
+"""A restored or recovered cluster is a new cluster: backups, clients, watchers and old servers."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+from attrs import define, field
+
+import quorum
+from benchmarks.cluster import free_ports
+from quorum import Members, MemoryStorage, backup
+from quorum.batteries import Changes, ChangesLost, Leases, Lock, Value
+from quorum.core.lineage import succeeds
+from quorum.recover import recover
+from quorum.testing import open_cluster
+from quorum.trio.remote import service
+
+QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
+ALONE = Members(voters=("n1",))
+
+
+@define
+class App:
+    leases: Leases[str] = field(factory=Leases)
+    value: Value[str] = field(factory=Value)
+    lock: Lock = field(factory=Lock)
+
+
+def parts(app):
+    return app.part(lambda it: it.leases), app.part(lambda it: it.value)
+
+
+@asynccontextmanager
+async def serve(storage, port):
+    links = quorum.TcpLinks("n1", "test", listen=("127.0.0.1", port), config=QUICK)
+    async with quorum.open_replica("n1", App(), storage=storage, links=links, config=QUICK) as app:
+        await app.server.wait_leader()
+        yield app
+
+
+async def restored(path):
+    storage = MemoryStorage()
+    await backup.restore(path, storage, ALONE)
+    return storage
+
+
+async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
+    """Each is told once. Later writes are applied, and the old cluster is refused afterwards."""
+    (port,), file, old = free_ports(1), tmp_path / "backup", MemoryStorage(members=ALONE)
+    async with quorum.connect([f"127.0.0.1:{port}"], timeout=3) as client:
+        leases, value = parts(client)
+        changes, values = Changes(leases, after=0), value.watch(Value.get)
+        async with serve(old, port):
+            await value.do(Value.put, "saved")
+            await client.backup(file)
+            await value.do(Value.put, "lost")
+            await leases.do(Leases.put, "lost", "")
+            assert ("lost", "lost") == ((await anext(changes)).key, await anext(values))
+
+        async with serve(await restored(file), port) as app:
+            with pytest.raises(quorum.ClusterRecovered, match="writes may be lost"):
+                await leases.do(Leases.put, "refused", "")
+            await leases.do(Leases.put, "new", "")
+            assert ["new"] == list(await parts(app)[0].read(Leases.items))
+            with pytest.raises(ChangesLost):
+                await anext(changes)
+            with pytest.raises(quorum.ClusterRecovered):
+                await anext(values)
+            assert "saved" == await anext(values)
+
+        async with serve(old, port):
+            with pytest.raises(quorum.Unavailable, match="not a member of the cluster"):
+                await value.read(Value.get)
+
+
+async def test_two_restores_of_one_backup_use_no_number_twice(tmp_path):
+    """Indexes, revisions and versions exceed those of the original, and of the first restore."""
+    file, storage, numbers, ids = tmp_path / "backup", MemoryStorage(members=ALONE), [], []
+    for _ in range(3):
+        async with serve(storage, 0) as app:
+            if not file.exists():
+                await app.server.backup(file)
+            leases, value = parts(app)
+            revision, version = await leases.do(Leases.put, "a", ""), await value.do(Value.put, "")
+            numbers.append((revision, version, app.server.applied_index))
+            ids.append(app.server.statistics().cluster_id)
+        storage = await restored(file)
+
+    assert all(a < b < c for a, b, c in zip(*numbers, strict=True))
+    assert succeeds(ids[1], ids[0])
+    assert succeeds(ids[2], ids[1])
+    assert not succeeds(ids[1], ids[2])
+
+
+async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
+    """Even if nothing was lost, which the survivor cannot know."""
+    async with open_cluster(App, names=("n1",)) as cluster:
+        await cluster.leader()
+
+        async def propose(command):
+            return await cluster.servers["n1"].propose(command)
+
+        revision = await parts(cluster.replicas["n1"])[0].do(Leases.put, "a", "")
+        async with quorum.open_session(propose) as session:
+            await cluster.stop("n1")
+            await recover(cluster.storages["n1"], ALONE)
+            autojump_clock.autojump_threshold = 0.05  # threads restore the state
+            await cluster.start("n1")
+            with pytest.raises(quorum.SessionExpired):
+                await session.propose(b"")
+        with pytest.raises(ChangesLost):
+            await anext(Changes(parts(cluster.replicas["n1"])[0], after=revision))
+
+
+async def test_old_servers_that_return_as_a_majority_do_not_touch_the_new_cluster(
+    cluster, autojump_clock
+):
+    """They stay a cluster of their own. With empty disks they can be added under their names."""
+    await cluster.start()
+    await (await cluster.leader()).propose(b"old")
+    await cluster.agree()
+    for name in cluster.members.voters:
+        await cluster.stop(name)
+    await recover(cluster.storages["ann"], Members(voters=("ann",)), first_index=1000)
+    await cluster.start()
+    new, old = await cluster.leader(among=["ann"]), await cluster.leader(among=["bob", "cem"])
+    await new.add_member("bob")
+    await old.propose(b"stray")
+    await new.propose(b"new")
+    await trio.sleep(5)
+    assert [b"old", b"new"] == cluster.machines["ann"].commands
+    assert ("ann",) == new.statistics().members.voters
+
+    for name in ("bob", "cem"):
+        await cluster.stop(name)
+        del cluster.storages[name]
+    await cluster.start("bob", "cem")
+    await trio.sleep(5)
+    await new.add_member("cem")
+    await trio.sleep(5)
+    assert [b"old", b"new"] == await cluster.agree()
+    assert cluster.members == new.statistics().members
+
+
+async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, capsys):
+    """A damaged backup and a directory with data are refused."""
+    (port,), file, data = free_ports(1), tmp_path / "backup", tmp_path / "data"
+    large = "x" * (5 * service.CHUNK_BYTES // 2)
+    run = partial(trio.to_thread.run_sync, backup.main)
+    async with serve(MemoryStorage(members=ALONE), port) as app:
+        await parts(app)[1].do(Value.put, large)
+        assert 0 == await run(["save", f"127.0.0.1:{port}", str(file)])
+    restore = ["restore", str(file), str(data), "--name", "n1", "--cluster", "test"]
+    assert [0, 1] == [await run(restore), await run(restore)]
+    assert "has data, which was not touched" in capsys.readouterr().err
+
+    for _ in range(2):  # the second start finds the recovery complete
+        storage = quorum.JournalStorage(data, node="n1", cluster="test", members=ALONE)
+        async with serve(storage, 0) as app:
+            assert large == await parts(app)[1].read(Value.get)
+
+    file.write_bytes(file.read_bytes()[:-1])
+    assert 1 == await run(restore)
+    assert "is not an intact backup" in capsys.readouterr().err
