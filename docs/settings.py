@@ -16,7 +16,7 @@ import attrs
 
 from catalog import AgentConfig, Service
 from catalog.features.services.checks import Definition, Probe
-from catalog.interfaces.cli.arguments import build_parser
+from catalog.interfaces.cli.app import build_app
 from catalog.interfaces.cli.config_file import CHECKS, TABLES, Settings, parse_settings
 
 PAGE = Path(__file__).with_suffix(".md")
@@ -90,10 +90,10 @@ def rows(kind: Any, defaults: object = None) -> Iterator[str]:
 
 def tables() -> Iterator[str]:
     """Yield the lines of the generated part."""
-    commands = build_parser().format_help().partition("  COMMAND\n")[2].partition("\n\n")[0]
     yield "\n### All commands\n\n| Command | Purpose |\n|---|---|"
-    for name, text in re.findall(r"^ {4}(\S+)((?:.*\n {5})*.*)", commands, re.MULTILINE):
-        yield f"| `{name}` | {' '.join(text.split())} |"
+    for name, command in build_app().resolved_commands().items():
+        if not name.startswith("-"):
+            yield f"| `{name}` | {command.help.splitlines()[0]} |"
     settings = parse_settings('name = "any"')
     yield f"\n## Settings\n\n### The agent\n\n{HEADER}"
     yield from rows(AgentConfig, settings.config)

@@ -223,10 +223,9 @@ async def test_the_command_asks_any_data_centre(run, home):
 
 
 async def test_invalid_remote_requests_are_refused_in_one_line(run):
-    """This covers unknown data centres, agent-local requests, and force-leave of a live server."""
+    """This covers unknown data centres and force-leave of a live server."""
     for line, says in (
         ("kv get a --dc nowhere", "no data centre 'nowhere' is known"),
-        ("services --dc away register web", "concerns one agent"),
         ("force-leave --wan n1.away", "does not know a failed member"),
         ("keyring list --wan", "no keyring"),
     ):

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Final, Literal, TypeAlias
 from uuid import uuid4
 
 import attrs
+import trio
+from cyclopts import App, Parameter
 
 import catalog
 from catalog.features.acl.requests import (
@@ -42,48 +44,87 @@ from catalog.features.acl.values import (
     SetToken,
     Token,
 )
-from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.exit_status import FAILED, Failure, sentence
-from catalog.interfaces.cli.output import print_json, print_table, say
+from catalog.interfaces.cli.connection import LOCAL, Local
+from catalog.interfaces.cli.exit_status import Failure, sentence
+from catalog.interfaces.cli.output import Table
+from catalog.interfaces.cli.parameters import (
+    Input,
+    Names,
+    duration,
+)
 from catalog.unchecked import replaced
 
-__all__ = ["run"]
+acl = App(
+    name="acl",
+    help="Manage access control: tokens, policies and roles.",
+    help_epilogue="""\
+```
+catalog acl bootstrap                     create the first token
+catalog acl set-policy ops ops.hcl        create or replace a policy
+catalog acl create --service web          create a token for the service web
+catalog acl explain key write app/config  may this token do it, and why?
+```
+""",
+)
+
+Lifetime: TypeAlias = Annotated[float, duration(366 * 86400.0)]
 
 
-def run(options: argparse.Namespace) -> None:
-    """Run the subcommand."""
-    output: Path | None = getattr(options, "output", None)
-    if output is None:
-        ask(VERBS[options.verb], options)
-        return
-    try:
-        output.touch(0o600, exist_ok=False)  # first, so that the secret cannot get lost
-    except OSError as error:
-        raise Failure(f"acl {options.verb}: {sentence(error)}; no token was created") from None
-    try:
-        ask(VERBS[options.verb], options)
-    except Failure:
-        output.unlink()
-        raise
+@Parameter(name="*")
+@attrs.frozen(kw_only=True)
+class Grants:
+    """What a token or a role may do.
+
+    Args:
+        policy: Add a policy.
+        service: Add a service identity: register this service, read all services and nodes.
+        node: Add a node identity, for the agent with this name.
+        description: A text for people.
+
+    """
+
+    policy: Names = ()
+    service: Names = ()
+    node: Names = ()
+    description: str = ""
+
+    @property
+    def identities(self) -> tuple[Identity, ...]:
+        """The service and node identities."""
+        services = (Identity("service", name) for name in self.service)
+        return (*services, *(Identity("node", name) for name in self.node))
 
 
-async def _bootstrap(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    try:
-        _show_token(await client.ask(Bootstrap()), options)
-    except catalog.PermissionDenied as error:
-        raise Failure(
-            f"acl bootstrap: {error}. If all management tokens are lost, write this index into the "
-            f"file acl-bootstrap-reset in the leader's data directory, and repeat the command"
-        ) from None
+NO_GRANTS: Final = Grants()
 
 
-async def _tokens(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = (await client.ask(Tokens())).value
-    if options.json:
-        print_json([attrs.asdict(replaced(one, secret=HIDDEN)) for one in found])
-        return
-    names = {one.id: one.name for one in (await client.ask(Policies())).value}
-    names |= {one.id: f"role {one.name}" for one in (await client.ask(Roles())).value}
+@acl.command
+async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
+    """Create the first token, which may do everything.
+
+    Args:
+        output: Write the secret to this new, private file.
+
+    """
+    with _reserved(output):
+        async with via.connect() as client:
+            try:
+                token = await client.ask(Bootstrap())
+            except catalog.PermissionDenied as error:
+                raise Failure(
+                    f"{error}. If all management tokens are lost, write this index into the file "
+                    f"acl-bootstrap-reset in the leader's data directory, and repeat the command"
+                ) from None
+    _show_token(token, output, via)
+
+
+@acl.command
+async def tokens(*, via: Local = LOCAL) -> None:
+    """List all tokens, without their secrets."""
+    async with via.connect() as client:
+        found = (await client.ask(Tokens())).value
+        names = {one.id: one.name for one in (await client.ask(Policies())).value}
+        names |= {one.id: f"role {one.name}" for one in (await client.ask(Roles())).value}
     rows = [
         (
             one.accessor,
@@ -98,158 +139,229 @@ async def _tokens(client: catalog.Catalog, options: argparse.Namespace) -> None:
         )
         for one in found
     ]
-    print_table(("accessor", "grants", "expires", "description"), rows)
+    via.show(
+        [attrs.asdict(replaced(one, secret=HIDDEN)) for one in found],
+        Table(("accessor", "grants", "expires", "description"), rows),
+    )
 
 
-async def _create(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    new = Token(
+@acl.command
+async def create(
+    *,
+    grants: Grants = NO_GRANTS,
+    role: Names = (),
+    ttl: Lifetime | None = None,
+    output: Path | None = None,
+    via: Local = LOCAL,
+) -> None:
+    """Create a token and print its secret.
+
+    Args:
+        role: Add a role.
+        ttl: The time after which the token expires.
+        output: Write the secret to this new, private file.
+
+    """
+    token = Token(
         str(uuid4()),
         str(uuid4()),
-        options.description,
-        policies=options.policy,
-        roles=options.role,
-        identities=_identities(options),
-        expires=None if options.ttl is None else time.time() + options.ttl,
+        grants.description,
+        policies=grants.policy,
+        roles=role,
+        identities=grants.identities,
+        expires=None if ttl is None else time.time() + ttl,
         created=time.time(),
     )
-    await _change(client, SetToken(new, cas=0))
-    _show_token(new, options)
+    with _reserved(output):
+        async with via.connect() as client:
+            await _change(client, SetToken(token, cas=0))
+    _show_token(token, output, via)
 
 
-async def _update(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    accessor = ANONYMOUS.accessor if options.accessor == "anonymous" else options.accessor
-    old = (await client.ask(ResolveToken(accessor))).token
-    new = attrs.evolve(
-        old,
-        secret=str(uuid4()) if old.secret == HIDDEN else old.secret,  # the servers then deny it
-        description=options.description or old.description,
-        policies=options.policy,
-        roles=options.role,
-        identities=_identities(options),
+@acl.command
+async def update(
+    accessor: str, /, *, grants: Grants = NO_GRANTS, role: Names = (), via: Local = LOCAL
+) -> None:
+    """Replace the policies, roles and identities of a token.
+
+    Args:
+        accessor: The token's accessor ID, or 'anonymous'.
+        role: Add a role.
+
+    """
+    accessor = ANONYMOUS.accessor if accessor == "anonymous" else accessor
+    async with via.connect() as client:
+        old = (await client.ask(ResolveToken(accessor))).token
+        new = attrs.evolve(
+            old,
+            secret=str(uuid4()) if old.secret == HIDDEN else old.secret,  # servers then deny it
+            description=grants.description or old.description,
+            policies=grants.policy,
+            roles=role,
+            identities=grants.identities,
+        )
+        await _change(client, SetToken(new, cas=old.modify_index or None))
+
+
+@acl.command
+async def delete(accessor: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a token."""
+    async with via.connect() as client:
+        await _change(client, DeleteToken(accessor))
+
+
+@acl.command
+async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
+    """List all policies, or print the rules of one."""
+    async with via.connect() as client:
+        found = (await client.ask(Policies(name))).value
+    if name and not found and not via.json:
+        raise Failure(f"there is no policy {name!r}")
+    listing = Table(("name", "description"), [(one.name, one.description) for one in found])
+    via.show(
+        [attrs.asdict(replaced(one, rules=())) for one in found],
+        found[0].text if name and found else listing,
     )
-    await _change(client, SetToken(new, cas=old.modify_index or None))
 
 
-def _identities(options: argparse.Namespace) -> tuple[Identity, ...]:
-    services = (Identity("service", name) for name in options.service)
-    return (*services, *(Identity("node", name) for name in options.node))
+@acl.command
+async def set_policy(
+    name: str, file: Path, /, *, description: str = "", via: Local = LOCAL
+) -> None:
+    """Create a policy, or replace the one with its name.
+
+    Args:
+        file: The policy's rules, in HCL or JSON.
+        description: A text for people.
+
+    """
+    text = await trio.Path(file).read_text(encoding="utf-8")
+    async with via.connect() as client:
+        known = (await client.ask(Policies(name))).value
+        policy_id = known[0].id if known else str(uuid4())
+        await _change(client, SetPolicy(Policy(policy_id, name, text, description)))
 
 
-def _show_token(token: Token, options: argparse.Namespace) -> None:
-    if options.output is not None:
-        options.output.write_text(f"{token.secret}\n", encoding="utf-8")
-        token = replaced(token, secret=f"(in {options.output})")
-    if options.json:
-        print_json(attrs.asdict(token))
-    else:
-        say(f"accessor  {token.accessor}")
-        say(f"secret    {token.secret}")
+@acl.command
+async def delete_policy(name: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a policy; its tokens stay, without it."""
+    async with via.connect() as client:
+        known = (await client.ask(Policies(name))).value
+        await _change(client, DeletePolicy(known[0].id if known else name))
 
 
-async def _delete(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    await _change(client, DeleteToken(options.accessor))
-
-
-async def _policies(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = (await client.ask(Policies(options.name))).value
-    if options.json:
-        print_json([attrs.asdict(replaced(one, rules=())) for one in found])
-    elif options.name:
-        if not found:
-            raise Failure(f"acl policies: there is no policy {options.name!r}", FAILED)
-        say(found[0].text)
-    else:
-        print_table(("name", "description"), [(one.name, one.description) for one in found])
-
-
-async def _set_policy(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Create a policy, or replace the one with this name."""
-    text = options.file.read_text(encoding="utf-8")
-    known = (await client.ask(Policies(options.name))).value
-    policy_id = known[0].id if known else str(uuid4())
-    await _change(client, SetPolicy(Policy(policy_id, options.name, text, options.description)))
-
-
-async def _delete_policy(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    known = (await client.ask(Policies(options.name))).value
-    await _change(client, DeletePolicy(known[0].id if known else options.name))
-
-
-async def _roles(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = (await client.ask(Roles())).value
-    if options.json:
-        print_json([attrs.asdict(one) for one in found])
-        return
-    names = {one.id: one.name for one in (await client.ask(Policies())).value}
+@acl.command
+async def roles(*, via: Local = LOCAL) -> None:
+    """List all roles."""
+    async with via.connect() as client:
+        found = (await client.ask(Roles())).value
+        names = {one.id: one.name for one in (await client.ask(Policies())).value}
     rows = [
         (one.name, ", ".join(names.get(link, link) for link in one.policies), one.description)
         for one in found
     ]
-    print_table(("name", "policies", "description"), rows)
+    via.show([attrs.asdict(one) for one in found], Table(("name", "policies", "description"), rows))
 
 
-async def _set_role(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Create a role, or replace the one with this name."""
-    known = (await client.ask(Roles(options.name))).value
-    role_id = known[0].id if known else str(uuid4())
-    identities = _identities(options)
-    role = Role(role_id, options.name, options.description, options.policy, identities)
-    await _change(client, SetRole(role))
+@acl.command
+async def set_role(name: str, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
+    """Create a role, or replace the one with its name."""
+    async with via.connect() as client:
+        known = (await client.ask(Roles(name))).value
+        role_id = known[0].id if known else str(uuid4())
+        role = Role(role_id, name, grants.description, grants.policy, grants.identities)
+        await _change(client, SetRole(role))
 
 
-async def _delete_role(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    known = (await client.ask(Roles(options.name))).value
-    await _change(client, DeleteRole(known[0].id if known else options.name))
+@acl.command
+async def delete_role(name: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a role; its tokens stay, without it."""
+    async with via.connect() as client:
+        known = (await client.ask(Roles(name))).value
+        await _change(client, DeleteRole(known[0].id if known else name))
 
 
-async def _set_agent_token(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    secret = sys.stdin.readline().strip() if options.secret == "-" else options.secret  # noqa: S105
-    await client.ask(SetAgentToken(AgentToken(options.purpose), secret))
+@acl.command
+async def agent_token(
+    purpose: Literal["default", "agent", "dns", "agent_recovery"],
+    secret: Input,
+    /,
+    *,
+    via: Local = LOCAL,
+) -> None:
+    """Give the agent a token for its own work.
+
+    Args:
+        secret: '-' reads it from standard input; '' removes it.
+
+    """
+    secret = sys.stdin.readline().strip() if secret == "-" else secret  # noqa: S105
+    async with via.connect() as client:
+        await client.ask(SetAgentToken(AgentToken(purpose), secret))
 
 
-async def _explain(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show all rules of a token, or the rule that allows or denies one access."""
-    if options.resource is None:
-        _show_rules(await client.ask(ResolveToken(options.accessor)), options)
-        return
-    question = Question(options.resource, Access(options.access), options.name)
-    (verdict,) = await client.ask(Authorize((question,), options.accessor))
-    if options.json:
-        print_json(attrs.asdict(verdict))
-    else:
-        say(verdict.reason)
+@acl.command
+async def explain(
+    resource: str = "",
+    access: Literal["read", "list", "write"] = "read",
+    name: str = "",
+    /,
+    *,
+    accessor: str = "",
+    via: Local = LOCAL,
+) -> None:
+    """Show the rules of a token, or which of them allows or denies an access.
+
+    Args:
+        resource: For example key, service or node.
+        accessor: Explain this token instead of your own.
+
+    """
+    async with via.connect() as client:
+        if not resource:
+            _show_rules(await client.ask(ResolveToken(accessor)), via)
+            return
+        question = Question(resource, Access(access), name)
+        (verdict,) = await client.ask(Authorize((question,), accessor))
+    via.show(attrs.asdict(verdict), verdict.reason)
     if not verdict.allowed:
-        raise Failure("acl explain: the token does not permit it", FAILED)
+        raise Failure("the token does not permit it")
 
 
-def _show_rules(resolved: ResolvedToken, options: argparse.Namespace) -> None:
+@contextmanager
+def _reserved(output: Path | None) -> Iterator[None]:
+    """Create the file for a secret before the token, so that the secret cannot get lost."""
+    if output is not None:
+        try:
+            output.touch(0o600, exist_ok=False)
+        except OSError as error:
+            raise Failure(f"{sentence(error)}; no token was created") from None
+    try:
+        yield
+    except Exception:
+        if output is not None:
+            output.unlink()
+        raise
+
+
+def _show_token(token: Token, output: Path | None, via: Local) -> None:
+    if output is not None:
+        output.write_text(f"{token.secret}\n", encoding="utf-8")
+        token = replaced(token, secret=f"(in {output})")
+    via.show(attrs.asdict(token), f"accessor  {token.accessor}", f"secret    {token.secret}")
+
+
+def _show_rules(resolved: ResolvedToken, via: Local) -> None:
     rows = [(str(rule), policy.name) for policy in resolved.policies for rule in policy.rules]
-    if options.json:
-        print_json([{"rule": rule, "policy": policy} for rule, policy in rows])
-    else:
-        say(f"token {resolved.token.accessor} {resolved.token.description}".rstrip())
-        print_table(("rule", "policy"), rows)
-        say("Where no rule matches, the agents' default_policy decides.")
+    via.show(
+        [{"rule": rule, "policy": policy} for rule, policy in rows],
+        f"token {resolved.token.accessor} {resolved.token.description}".rstrip(),
+        Table(("rule", "policy"), rows),
+        "Where no rule matches, the agents' default_policy decides.",
+    )
 
 
 async def _change(client: catalog.Catalog, command: AccessCommand) -> None:
     applied = await client.ask(ChangeAccess(command))
     if not applied.ok:
         raise catalog.Refused(applied)
-
-
-VERBS: dict[str, Callable[[catalog.Catalog, argparse.Namespace], Awaitable[Any]]] = {
-    "bootstrap": _bootstrap,
-    "tokens": _tokens,
-    "create": _create,
-    "update": _update,
-    "delete": _delete,
-    "policies": _policies,
-    "set-policy": _set_policy,
-    "delete-policy": _delete_policy,
-    "roles": _roles,
-    "set-role": _set_role,
-    "delete-role": _delete_role,
-    "agent-token": _set_agent_token,
-    "explain": _explain,
-}

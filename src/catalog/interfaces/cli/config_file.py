@@ -25,8 +25,6 @@ from catalog.features.services.values import Service, ServiceAddress, Weights
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
 
-__all__ = ["Settings", "change_rules", "load_services", "load_settings", "parse_settings"]
-
 LOG_LEVELS: Final = ("debug", "info", "warning", "error")
 CHECKS: Final = {kind.KIND: kind for kind in get_args(Check)}
 TABLES: Final[Mapping[str, Any]] = {

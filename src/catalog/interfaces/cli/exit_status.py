@@ -4,20 +4,6 @@ from __future__ import annotations
 
 import os
 
-__all__ = [
-    "DONE",
-    "FAILED",
-    "LOST",
-    "NOT_STARTABLE",
-    "NO_AGENT",
-    "NO_PROGRAM",
-    "NO_START",
-    "TAKEN",
-    "USAGE",
-    "Failure",
-    "sentence",
-]
-
 DONE, FAILED, USAGE, NO_START, NO_AGENT, TAKEN, LOST = range(7)
 NOT_STARTABLE, NO_PROGRAM = 126, 127
 

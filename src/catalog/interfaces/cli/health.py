@@ -2,57 +2,83 @@
 
 from __future__ import annotations
 
-import argparse
 import sys
-import time
 
 import attrs
+import trio
 
 import catalog
 from catalog.cluster.operator import Health, HealthReport, ServerHealth
 from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
-from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.exit_status import USAGE, Failure
-from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.interfaces.cli.queries import consistency
-
-__all__ = ["problem_of", "run"]
+from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
+from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
+from catalog.interfaces.cli.output import Table, yes_or_no
+from catalog.interfaces.cli.parameters import (
+    Index,
+    Seconds,
+    Stale,
+    consistency,
+)
+from quorumkit.errors import first_error
 
 PAUSE_SECONDS = 0.5
 """Time between two attempts with `--wait`."""
 
 
-def run(options: argparse.Namespace) -> None:
-    """Show the health of the servers; raise `Failure` if there is a problem after `--wait`."""
-    options.deadline, last = time.monotonic() + options.wait, ""
+async def health(
+    *,
+    tolerance: Index | None = None,
+    wait: Seconds = 0.0,
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Show the health of the servers; the status is 0 if it is safe to stop one of them.
+
+    Args:
+        tolerance: The number of voters that must be able to fail without stopping writes.
+            Default: as many as when all servers vote.
+        wait: Try for this long until the status is 0, also while the agent starts.
+
+    """
+    deadline, last = trio.current_time() + wait, ""
     while True:
         try:
-            return ask(_check, options)
-        except Failure as failure:
-            if failure.status == USAGE or time.monotonic() >= options.deadline:
+            report, problem = await _check(via, Health(consistency(stale=stale)), tolerance)
+        except (Failure, catalog.CatalogError, ExceptionGroup) as errors:
+            error = first_error(errors)
+            if not _may_pass(error) or trio.current_time() >= deadline:
                 raise
-            if str(failure) != last:
-                last = str(failure)
-                reason = last.removeprefix("operator health: ").partition("; start it")[0]
-                sys.stderr.write(f"waiting: {reason}\n")
-        time.sleep(PAUSE_SECONDS)
+            problem = sentence(error).partition("; start it")[0]
+        else:
+            if not problem or trio.current_time() >= deadline:
+                break
+        if problem != last:
+            sys.stderr.write(f"waiting: {problem}\n")
+        last = problem
+        await trio.sleep(PAUSE_SECONDS)
+    _show(report, tolerance, via)
+    if problem:
+        raise Failure(problem)
 
 
-async def _check(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    info = await client.ask(Info())
-    try:
-        report = await client.ask(Health(consistency(options)))
-    except catalog.PermissionDenied:
-        options.deadline = 0.0  # waiting does not help
-        raise
-    problem = problem_of(report, options.tolerance)
+def _may_pass(error: BaseException) -> bool:
+    """Return whether waiting can help."""
+    if isinstance(error, Failure):
+        return error.status != USAGE
+    return isinstance(error, catalog.CatalogError) and not isinstance(
+        error, catalog.PermissionDenied
+    )
+
+
+async def _check(via: Anywhere, request: Health, tolerance: int | None) -> tuple[HealthReport, str]:
+    async with via.connect() as client:
+        info = await client.ask(Info())
+        report = await client.ask(request)
+    problem = problem_of(report, tolerance)
     if info.agent is catalog.Role.SERVER and info.name not in [one.name for one in report.servers]:
         problem = problem or f"{info.name} has not joined yet"
-    if not problem or time.monotonic() >= options.deadline:
-        _show(report, options)
-    if problem:
-        raise Failure(f"operator health: {problem}")
+    return report, problem
 
 
 def problem_of(report: HealthReport, tolerance: int | None) -> str:
@@ -76,10 +102,7 @@ def problem_of(report: HealthReport, tolerance: int | None) -> str:
     return ""
 
 
-def _show(report: HealthReport, options: argparse.Namespace) -> None:
-    if options.json:
-        print_json(attrs.asdict(report))
-        return
+def _show(report: HealthReport, tolerance: int | None, via: Anywhere) -> None:
     rows = [
         (
             one.name,
@@ -92,9 +115,12 @@ def _show(report: HealthReport, options: argparse.Namespace) -> None:
         )
         for one in report.servers
     ]
-    print_table(("name", "gossip", "role", "healthy", "for", "contact", "index"), rows)
-    wanted = report.tolerance_expected if options.tolerance is None else options.tolerance
-    say(f"voters that may fail: {max(0, report.failure_tolerance)}, expected: {wanted}")
+    wanted = report.tolerance_expected if tolerance is None else tolerance
+    via.show(
+        attrs.asdict(report),
+        Table(("name", "gossip", "role", "healthy", "for", "contact", "index"), rows),
+        f"voters that may fail: {max(0, report.failure_tolerance)}, expected: {wanted}",
+    )
 
 
 def _role(one: ServerHealth) -> str:

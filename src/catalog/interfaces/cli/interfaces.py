@@ -20,8 +20,6 @@ from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.addresses import format_address
 
-__all__ = ["Interfaces", "has_http"]
-
 log = logging.getLogger("catalog")
 
 
@@ -52,7 +50,7 @@ class Interfaces:
         except ModuleNotFoundError as error:
             extra = "http" if error.name in ("starlette", "hypercorn") else "dns"
             raise Failure(
-                f"agent: --{extra} needs {error.name}, which is not installed: "
+                f"--{extra} needs {error.name}, which is not installed: "
                 f"pip install 'quorumkit[{extra}]'",
                 NO_START,
             ) from None
@@ -82,7 +80,7 @@ class Interfaces:
             if self.dns:
                 await _start_dns(agent, self.dns, self.dns_settings, config.datacenter, nursery)
         except StartError as error:
-            raise Failure(f"agent: {sentence(error)}", NO_START) from None
+            raise Failure(sentence(error), NO_START) from None
 
 
 def has_http() -> bool:

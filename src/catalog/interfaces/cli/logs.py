@@ -6,8 +6,6 @@ import json
 import logging
 from datetime import UTC, datetime
 
-__all__ = ["JsonLines", "start_logging"]
-
 TEXT = "%(asctime)s.%(msecs)03d  %(levelname)-7s  %(message)s"
 TIME = "%Y-%m-%d %H:%M:%S"
 NOISY = ("httpx", "httpcore", "hpack")

@@ -15,8 +15,6 @@ from typing import Final
 
 import trio
 
-__all__ = ["keep_trimming", "trim", "tune_collector"]
-
 PAUSE_SECONDS: Final = 10.0
 YOUNG_OBJECTS_MAX: Final = 10_000
 """Python's default of 700 starts the garbage collector every few requests."""

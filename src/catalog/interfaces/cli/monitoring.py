@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import shutil
 import sys
 import time
@@ -14,13 +13,16 @@ import trio
 import catalog
 from catalog.features.history.requests import History, InstancesAt, Overview
 from catalog.features.history.values import HistoryKind
-from catalog.interfaces.cli.asking import ask
-from catalog.interfaces.cli.output import print_json, print_table, say, say_coloured, table
+from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
+from catalog.interfaces.cli.exit_status import Failure
+from catalog.interfaces.cli.output import Table, say, say_coloured, table
+from catalog.interfaces.cli.parameters import (
+    Count,
+    Stale,
+    consistency,
+)
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import CONTROL
-from catalog.store.query import Consistency
-
-__all__ = ["run", "screen"]
 
 PAUSE_SECONDS: Final = 0.25
 WAIT_SECONDS: Final = 2.0
@@ -29,47 +31,61 @@ ENTER, LEAVE, CLEAR = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l", "\x1b[H\x1
 """Switch to the terminal's alternate screen and back; clear it."""
 
 
-def run(options: argparse.Namespace) -> None:
-    """Run the command."""
-    ask(_top if options.command == "top" else _instances_at if options.at else _history, options)
+async def history(
+    search: str = "",
+    /,
+    *,
+    kind: HistoryKind | None = None,
+    service: str = "",
+    node: str = "",
+    limit: Count = 100,
+    at: str = "",
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """List recent changes with time, cause and origin.
+
+    Args:
+        search: List only events with this text.
+        kind: List only events of this kind.
+        service: List only events of this service.
+        node: List only events of this node.
+        limit: The number of the latest events to list.
+        at: List the instances at this time instead, such as 2026-03-01T14:02:10.
+
+    """
+    if at and (search or kind or node):
+        raise Failure("--at lists instances, which only --service selects")
+    mode = consistency(stale=stale)
+    async with via.connect(filtered=True) as client:
+        if at:
+            reply = await client.ask(InstancesAt(parse_time(at), service, consistency=mode))
+            found, columns = (
+                to_json(reply.value),
+                ("service", "id", "node", "address", "port", "status"),
+            )
+            via.show(found, Table(columns, _cells(found, *columns)))
+            return
+        request = History(
+            kind=kind, service=service, node=node, search=search, limit=limit, consistency=mode
+        )
+        events = to_json((await client.ask(request)).value)
+    rows = [_event(one, "%F %T") for one in events[::-1]]
+    via.show(events, Table(("time", "origin", "event"), rows))
 
 
-async def _history(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    request = History(
-        kind=options.kind and HistoryKind(options.kind),
-        service=options.service,
-        node=options.node,
-        search=options.search,
-        limit=options.limit,
-        consistency=Consistency.STALE if options.stale else Consistency.DEFAULT,
-    )
-    events = to_json((await client.ask(request)).value)
-    if options.json:
-        print_json(events)
-    else:
-        print_table(("time", "origin", "event"), (_event(one, "%F %T") for one in events[::-1]))
+async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
+    """Show the cluster, its services and its history, live.
 
+    Args:
+        once: Print it once, which is the default without a terminal.
 
-async def _instances_at(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    if options.search or options.kind or options.node:
-        raise ValueError("--at lists instances, which only --service selects")
-    consistency = Consistency.STALE if options.stale else Consistency.DEFAULT
-    request = InstancesAt(parse_time(options.at), options.service, consistency=consistency)
-    found = to_json((await client.ask(request)).value)
-    if options.json:
-        print_json(found)
-    else:
-        columns = "service", "id", "node", "address", "port", "status"
-        print_table(columns, _cells(found, *columns))
-
-
-async def _top(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    overview = await load_overview(client, Overview())
-    if options.json:
-        print_json(overview)
-    elif options.once or not sys.stdout.isatty():
-        say("\n".join(screen(overview)))
-    else:
+    """
+    async with via.connect(filtered=True) as client:
+        overview = await load_overview(client, Overview())
+        if via.json or once or not sys.stdout.isatty():
+            via.show(overview, *screen(overview))
+            return
         try:
             say(ENTER)
             await _follow(client, overview)

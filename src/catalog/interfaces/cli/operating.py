@@ -1,12 +1,15 @@
-"""Commands for operators: servers, snapshots, events, gossip keys, join, leave and reload."""
+"""Commands for operators: servers, snapshots, events and gossip keys."""
 
 from __future__ import annotations
 
-import argparse
 import base64
 import sys
+from pathlib import Path
+from typing import Annotated, TypeAlias
 
 import attrs
+import trio
+from cyclopts import App, Parameter
 
 import catalog
 from catalog.cluster.operator import (
@@ -17,112 +20,131 @@ from catalog.cluster.operator import (
 )
 from catalog.cluster.requests import (
     ChangeKeyring,
-    ForceLeave,
-    JoinGossip,
     KeyAction,
-    Leave,
-    Metrics,
-    Reload,
 )
 from catalog.features.events.requests import Events, FireEvent
-from catalog.interfaces.cli import health
-from catalog.interfaces.cli.asking import ask
+from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
-from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.interfaces.cli.queries import consistency
+from catalog.interfaces.cli.health import health
+from catalog.interfaces.cli.output import (
+    Table,
+    say,
+    yes_or_no,
+)
+from catalog.interfaces.cli.parameters import (
+    Input,
+    Stale,
+    consistency,
+)
 from catalog.requests.writes import Write
 from catalog.snapshots import restore, save, unpack
 from catalog.values.commands import SetAutopilotConfig
-from catalog.wan.requests import ForceLeaveWan, JoinWan
 from quorumkit.durable_files import write_durably
 
-__all__ = ["run"]
+operator = App(name="operator", help="Inspect and manage the servers.")
+snapshot = App(name="snapshot", help="Back up and restore the whole registry.")
+event = App(name="event", help="Send and list user events.")
+keyring = App(name="keyring", help="Manage the gossip encryption keys of all agents.")
+
+Key: TypeAlias = Annotated[Input, Parameter(help="As base64; '-' reads it from standard input.")]
+Wan: TypeAlias = Annotated[bool, Parameter(help="Use the keys of the WAN gossip pool.")]
+Force: TypeAlias = Annotated[bool, Parameter(help="Even if nodes that are down get locked out.")]
+
+operator.command(health)
 
 
-def run(options: argparse.Namespace) -> None:
-    """Run the command."""
-    match options.command, options.__dict__.get("verb"):
-        case "snapshot", "inspect":
-            _inspect(options)
-        case "snapshot", verb:
-            ask(_save if verb == "save" else _restore, options)
-        case "operator", "health":
-            health.run(options)
-        case "operator", verb:
-            ask(OPERATOR.get(verb or "", _change), options)
-        case "event", verb:
-            ask(_fire if verb == "fire" else _events, options)
-        case "keyring", _:
-            ask(_keyring, options)
-        case _:
-            ask(_housekeep, options)
-
-
-async def _peers(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    report = await client.ask(Peers(consistency(options)))
-    if options.json:
-        print_json(attrs.asdict(report))
-        return
+@operator.command
+async def peers(*, stale: Stale = False, via: Anywhere = ANYWHERE) -> None:
+    """List the servers in Raft's configuration."""
+    async with via.connect() as client:
+        report = await client.ask(Peers(consistency(stale=stale)))
     rows = [
         (peer.name, peer.address, "voter" if peer.voter else "learner", yes_or_no(peer.leader))
         for peer in report.peers
     ]
-    print_table(("name", "address", "role", "leader"), rows)
+    via.show(attrs.asdict(report), Table(("name", "address", "role", "leader"), rows))
 
 
-async def _change(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    if options.verb == "remove":
-        index = await client.ask(RemovePeer(options.name))
-        say(f"{options.name} was removed from the servers at index {index}")
-    else:
-        say(f"{await client.ask(TransferLeadership(options.to))} leads")
+@operator.command
+async def remove(name: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Remove a server that will not come back."""
+    async with via.connect() as client:
+        index = await client.ask(RemovePeer(name))
+    say(f"{name} was removed from the servers at index {index}")
 
 
-async def _rules(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = await client.ask(GetAutopilotConfig())
-    rules = found.rules
-    if options.rules:
-        from catalog.interfaces.cli.config_file import change_rules  # noqa: PLC0415 - slow import
+@operator.command
+async def transfer(*, to: str | None = None, via: Anywhere = ANYWHERE) -> None:
+    """Transfer leadership to another voter.
 
-        try:
-            rules = change_rules(rules, "\n".join(options.rules))
-        except ValueError as error:
-            raise Failure(f"operator autopilot: {sentence(error)}", USAGE) from None
-        applied = await client.ask(Write(SetAutopilotConfig(rules, cas=found.modify_index)))
-        if not applied.ok:  # another operator changed them a moment ago
-            raise catalog.Refused(applied)
-    if options.json:
-        print_json(attrs.asdict(rules))
-    else:
-        print_table(("name", "value"), attrs.asdict(rules).items())
+    Args:
+        to: The new leader. Default: the healthiest voter.
+
+    """
+    async with via.connect() as client:
+        say(f"{await client.ask(TransferLeadership(to))} leads")
 
 
-OPERATOR = {"peers": _peers, "autopilot": _rules}
+@operator.command
+async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
+    """Show or change the rules for promoting and removing servers.
+
+    Args:
+        changes: Settings of [autopilot], such as stable_seconds=30.
+
+    """
+    from catalog.interfaces.cli.config_file import change_rules  # noqa: PLC0415 - slow import
+
+    async with via.connect() as client:
+        found = await client.ask(GetAutopilotConfig())
+        rules = found.rules
+        if changes:
+            try:
+                rules = change_rules(rules, "\n".join(changes))
+            except ValueError as error:
+                raise Failure(sentence(error), USAGE) from None
+            applied = await client.ask(Write(SetAutopilotConfig(rules, cas=found.modify_index)))
+            if not applied.ok:  # another operator changed them a moment ago
+                raise catalog.Refused(applied)
+    via.show(attrs.asdict(rules), Table(("name", "value"), list(attrs.asdict(rules).items())))
 
 
-async def _save(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    data = b"".join([piece async for piece in save(client)])
+@snapshot.command(name="save")
+async def save_snapshot(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Save a snapshot to FILE."""
+    async with via.connect() as client:
+        data = b"".join([chunk async for chunk in save(client)])
     saved = unpack(data)
-    write_durably(options.file, data, mode=0o600)
-    say(f"{options.file}: {len(data)} bytes, up to index {saved.index}")
+    write_durably(file, data, mode=0o600)
+    say(f"{file}: {len(data)} bytes, up to index {saved.index}")
 
 
-async def _restore(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    if not options.yes and sys.stdin.isatty():
-        say(f"This replaces the whole registry, on all servers, by {options.file}.")
+@snapshot.command(name="restore")
+async def restore_snapshot(file: Path, /, *, yes: bool = False, via: Anywhere = ANYWHERE) -> None:
+    """Replace the whole registry, on all servers, with the snapshot in FILE.
+
+    Args:
+        yes: Do not ask for confirmation on a terminal.
+
+    """
+    if not yes and sys.stdin.isatty():
+        say(f"This replaces the whole registry, on all servers, by {file}.")
         say("Continue? [y/N]")
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-            raise Failure("snapshot restore: nothing was changed")
-    index = await restore(client, options.file.read_bytes())
-    say(f"{options.file} is restored at index {index}")
+            raise Failure("nothing was changed")
+    async with via.connect() as client:
+        index = await restore(client, await trio.Path(file).read_bytes())
+    say(f"{file} is restored at index {index}")
 
 
-def _inspect(options: argparse.Namespace) -> None:
+@snapshot.command
+def inspect(file: Path, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Verify and describe FILE, without an agent."""
     try:
-        saved = unpack(options.file.read_bytes())
+        saved = unpack(file.read_bytes())
         counts = saved.counts()
     except (OSError, catalog.ProtocolError) as error:
-        raise Failure(f"snapshot inspect: {options.file}: {error}") from None
+        raise Failure(f"{file}: {error}") from None
     facts = {
         "cluster": saved.cluster,
         "index": saved.index,
@@ -130,73 +152,102 @@ def _inspect(options: argparse.Namespace) -> None:
         "saved": saved.time or "unknown",
         **counts,
     }
-    if options.json:
-        print_json(facts)
-    else:
-        print_table(("what", "value"), facts.items())
+    via.show(facts, Table(("what", "value"), list(facts.items())))
 
 
-async def _fire(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    request = FireEvent(
-        options.name, options.payload.encode(), options.node, options.service, options.tag
-    )
-    event = await client.ask(request)
-    if options.json:
-        print_json({"id": event.id, "name": event.name})
-    else:
-        say(f"event {event.name} has the id {event.id}")
+@event.command
+async def fire(
+    name: str,
+    payload: str = "",
+    /,
+    *,
+    node: str = "",
+    service: str = "",
+    tag: str = "",
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Send an event to all agents that match the patterns.
+
+    Args:
+        node: A regular expression for the names of nodes.
+        service: A regular expression for the names of their services.
+        tag: A regular expression for the tags of these services.
+
+    """
+    async with via.connect() as client:
+        sent = await client.ask(FireEvent(name, payload.encode(), node, service, tag))
+    via.show({"id": sent.id, "name": sent.name}, f"event {sent.name} has the id {sent.id}")
 
 
-async def _events(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    found = (await client.ask(Events(options.name))).events
+@event.command(name="list")
+async def list_events(name: str = "", /, *, via: Anywhere = ANYWHERE) -> None:
+    """List the latest events that the agent received."""
+    async with via.connect(filtered=True) as client:
+        found = (await client.ask(Events(name))).events
+    header = ("clock", "name", "id", "payload")
     rows = [(one.clock, one.name, one.id, one.payload.decode(errors="replace")) for one in found]
-    if options.json:
-        names = ("clock", "name", "id", "payload")
-        print_json([dict(zip(names, row, strict=True)) for row in rows])
-    elif rows:
-        print_table(("clock", "name", "id", "payload"), rows)
-    else:
-        say("no events")
+    via.show(
+        [dict(zip(header, row, strict=True)) for row in rows], Table(header, rows, "no events")
+    )
 
 
-async def _keyring(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    action, key = KeyAction(options.verb), b""
-    if action is not KeyAction.LIST:
-        text = sys.stdin.readline().strip() if options.key == "-" else options.key
-        try:
-            key = base64.b64decode(text, validate=True)
-        except ValueError:
-            raise Failure(f"keyring {options.verb}: the key is not base64", USAGE) from None
-    report = await client.ask(ChangeKeyring(action, key, wan=options.wan, force=options.force))
-    if options.json:
-        print_json(attrs.asdict(report))
-        return
+@keyring.command(name="list")
+async def list_keys(*, wan: Wan = False, via: Anywhere = ANYWHERE) -> None:
+    """Show the keys' fingerprints, and how many agents have each."""
+    await _change_keyring(via, ChangeKeyring(KeyAction.LIST, wan=wan))
+
+
+@keyring.command
+async def install(key: Key, /, *, wan: Wan = False, via: Anywhere = ANYWHERE) -> None:
+    """Add KEY, so that all agents can decrypt with it."""
+    await _change_keyring(via, ChangeKeyring(KeyAction.INSTALL, _decoded(key), wan=wan))
+
+
+@keyring.command
+async def use(
+    key: Key, /, *, wan: Wan = False, force: Force = False, via: Anywhere = ANYWHERE
+) -> None:
+    """Make KEY the primary key, with which all agents encrypt."""
+    await _change_keyring(via, ChangeKeyring(KeyAction.USE, _decoded(key), wan=wan, force=force))
+
+
+@keyring.command(name="remove")
+async def remove_key(
+    key: Key, /, *, wan: Wan = False, force: Force = False, via: Anywhere = ANYWHERE
+) -> None:
+    """Remove KEY from all agents."""
+    await _change_keyring(via, ChangeKeyring(KeyAction.REMOVE, _decoded(key), wan=wan, force=force))
+
+
+@keyring.command
+async def rotate(
+    key: Key, /, *, wan: Wan = False, force: Force = False, via: Anywhere = ANYWHERE
+) -> None:
+    """Install KEY, use it, and remove all others."""
+    await _change_keyring(via, ChangeKeyring(KeyAction.ROTATE, _decoded(key), wan=wan, force=force))
+
+
+def _decoded(key: str) -> bytes:
+    try:
+        return base64.b64decode(sys.stdin.readline().strip() if key == "-" else key, validate=True)
+    except ValueError:
+        raise Failure("the key is not base64", USAGE) from None
+
+
+async def _change_keyring(via: Anywhere, request: ChangeKeyring) -> None:
+    async with via.connect() as client:
+        report = await client.ask(request)
     rows = [
         (name, f"{count} of {report.members}", report.primary.get(name, 0))
         for name, count in sorted(report.keys.items())
     ]
-    print_table(("fingerprint", "installed on", "primary on"), rows)
-    if action is KeyAction.ROTATE:
-        setting = "encrypt_wan" if options.wan else "encrypt"
-        say(f"The new key is in use. Now set `{setting}` to it in all configuration files.")
+    notes = []
+    if request.action is KeyAction.ROTATE:
+        setting = "encrypt_wan" if request.wan else "encrypt"
+        notes.append(
+            f"The new key is in use. Now set `{setting}` to it in all configuration files."
+        )
     if report.silent:
-        say(f"no answer from {', '.join(report.silent)}")
-
-
-async def _housekeep(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    match options.command:
-        case "leave":
-            await client.ask(Leave())
-            say(f"the agent at {options.agent} has left")
-        case "force-leave":
-            await client.ask((ForceLeaveWan if options.wan else ForceLeave)(options.name))
-            say(f"{options.name} is marked as left")
-        case "metrics":
-            sys.stdout.write(await client.ask(Metrics()))
-        case "join":
-            join = JoinWan if options.wan else JoinGossip
-            count = await client.ask(join(tuple(options.addresses)))
-            say(f"{count} of {len(options.addresses)} answered")
-        case _:
-            for line in await client.ask(Reload()):
-                say(line)
+        notes.append(f"no answer from {', '.join(report.silent)}")
+    listing = Table(("fingerprint", "installed on", "primary on"), rows)
+    via.show(attrs.asdict(report), listing, *notes)

@@ -1,6 +1,6 @@
 """The command's output: aligned tables for people, JSON for scripts.
 
-Tables have colours if rich is installed and the output is a terminal (see `NO_COLOR` and `TERM`).
+Tables have colours if the output is a terminal (see `NO_COLOR` and `TERM`).
 """
 
 from __future__ import annotations
@@ -8,10 +8,9 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from importlib.util import find_spec
 from typing import Any
 
-__all__ = ["STYLES", "print_json", "print_table", "say", "say_coloured", "table", "yes_or_no"]
+from attrs import frozen
 
 GAP = "  "
 STYLES: Mapping[str, str] = {
@@ -27,6 +26,16 @@ STYLES: Mapping[str, str] = {
     "left": "dim",
 }
 """The colours of status words in table cells."""
+
+
+@frozen
+class Table:
+    """Rows of output under a header."""
+
+    header: Sequence[str]
+    rows: Sequence[Sequence[object]]
+    empty: str = ""
+    """The line that replaces a table without rows; by default the header is printed."""
 
 
 def say(line: str = "") -> None:
@@ -55,19 +64,25 @@ def table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> list[str]:
     ]
 
 
-def print_table(header: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table."""
-    say_coloured(table([name.upper() for name in header], rows))
+def print_text(*items: str | Table) -> None:
+    """Print lines and tables."""
+    for item in items:
+        if isinstance(item, str):
+            say(item)
+        elif item.rows or not item.empty:
+            say_coloured(table([name.upper() for name in item.header], item.rows))
+        else:
+            say(item.empty)
 
 
 def say_coloured(lines: Iterable[str]) -> None:
     """Print lines; on a terminal the first one is bold, and words for a status have a colour."""
     first, *rest = lines
-    if not sys.stdout.isatty() or find_spec("rich") is None:
+    if not sys.stdout.isatty():
         for line in [first, *rest]:
             say(line)
         return
-    from rich.console import Console  # noqa: PLC0415 - an extra, and slow to import
+    from rich.console import Console  # noqa: PLC0415 - slow import
     from rich.text import Text  # noqa: PLC0415
 
     console = Console(highlight=False, soft_wrap=True)

@@ -10,18 +10,6 @@ from catalog.features.kv.values import KeyChange, KeyValue
 from catalog.features.services.values import Change, CheckState, Instance, NodeCheck, NodeView
 from catalog.features.sessions.values import Session
 
-__all__ = [
-    "change",
-    "event",
-    "instance",
-    "key_change",
-    "key_value",
-    "member",
-    "node",
-    "node_check",
-    "session",
-]
-
 
 def member(value: Member) -> dict[str, Any]:
     """Return an agent, as gossip knows it."""

@@ -2,142 +2,163 @@
 
 from __future__ import annotations
 
-import argparse
 from math import isfinite
 
-import catalog
-from catalog.cluster.requests import Info, Member, MemberHealth
+from catalog.cluster.requests import Info, MemberHealth
 from catalog.features.coordinates.requests import Coordinates
 from catalog.features.services.checks import Status
 from catalog.features.services.values import CheckState, Instance
 from catalog.interfaces.cli import plain
-from catalog.interfaces.cli.asking import ask
+from catalog.interfaces.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
 from catalog.interfaces.cli.exit_status import Failure
-from catalog.interfaces.cli.output import print_json, print_table, say, yes_or_no
-from catalog.store.query import Consistency
+from catalog.interfaces.cli.output import Table, yes_or_no
+from catalog.interfaces.cli.parameters import (
+    Stale,
+    consistency,
+)
 from catalog.wan.requests import Datacenters
-
-__all__ = ["INSTANCE_HEADER", "consistency", "instance_row", "output_line", "reason", "run"]
 
 INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")
 OUTPUT_CHARS = 120
 """Characters of a check's output in a table; `--json` has all of them."""
 
 
-def run(options: argparse.Namespace) -> None:
-    """Run the command."""
-    questions = {
-        "members": members,
-        "datacenters": datacenters,
-        "nodes": nodes,
-        "lookup": lookup,
-        "info": info,
-        "rtt": rtt,
-    }
-    ask(questions[options.command], options)
+async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
+    """List the agents in the gossip pool, with their state.
 
+    Args:
+        wan: List the servers of all data centres instead.
 
-def consistency(options: argparse.Namespace) -> Consistency:
-    """Return the consistency mode that the flags select."""
-    return Consistency.STALE if options.stale else Consistency.DEFAULT
-
-
-async def members(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """List the agents, or the servers of all data centres."""
-    found = await (_servers(client) if options.wan else client.members())
-    if options.json:
-        print_json([plain.member(one) for one in found])
-        return
-    print_table(
-        ("name", "address", "role", "datacenter", "health"),
-        [
-            (one.name, one.address, one.role.value, one.datacenter, one.health.value)
-            for one in found
-        ],
-    )
-
-
-async def _servers(client: catalog.Catalog) -> tuple[Member, ...]:
-    known = await client.ask(Datacenters())
-    return tuple(server.member for one in known for server in one.servers)
-
-
-async def datacenters(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """List the data centres, the nearest first."""
-    found = [
-        (
-            one.name,
-            one.distance,
-            sum(server.member.health is MemberHealth.ALIVE for server in one.servers),
-            len(one.servers),
-        )
-        for one in await client.ask(Datacenters())
-    ]
-    if options.json:
-        print_json(
-            [
-                {
-                    "name": name,
-                    "rtt_ms": None if distance is None else round(distance * 1e3, 3),
-                    "alive": alive,
-                    "servers": count,
-                }
-                for name, distance, alive, count in found
-            ]
-        )
-        return
+    """
+    async with via.connect(filtered=True) as client:
+        if wan:
+            known = await client.ask(Datacenters())
+            found = tuple(server.member for one in known for server in one.servers)
+        else:
+            found = await client.members()
     rows = [
-        (name, "-" if distance is None else f"{distance * 1e3:.1f} ms", f"{alive} of {count}")
-        for name, distance, alive, count in found
+        (one.name, one.address, one.role.value, one.datacenter, one.health.value) for one in found
     ]
-    print_table(("datacenter", "round trip", "servers alive"), rows)
+    header = ("name", "address", "role", "datacenter", "health")
+    via.show([plain.member(one) for one in found], Table(header, rows))
 
 
-async def nodes(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """List the nodes."""
-    found = await client.nodes()
-    if options.json:
-        print_json([plain.node(one) for one in found])
-        return
-    print_table(
-        ("node", "address", "role", "node health", "services"),
-        [
-            (
-                one.node.name,
-                one.node.address,
-                one.node.role.value,
-                one.health.status.value if one.health else "-",
-                " ".join(instance.service.id for instance in one.instances),
-            )
-            for one in found
-        ],
-    )
-
-
-async def lookup(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """List the instances of a service."""
-    answer = await client.lookup(
-        options.service,
-        healthy=not options.all,
-        tag=options.tag,
-        consistency=consistency(options),
-    )
-    if options.json:
-        print_json(
-            {
-                "service": answer.name,
-                "index": answer.index,
-                "age_s": round(answer.age, 3),
-                "instances": [plain.instance(one) for one in answer.instances],
-            }
+async def datacenters(*, via: Local = LOCAL) -> None:
+    """List the data centres, and how far away they are."""
+    async with via.connect() as client:
+        known = await client.ask(Datacenters())
+    values, rows = [], []
+    for one in known:
+        alive = sum(server.member.health is MemberHealth.ALIVE for server in one.servers)
+        count = len(one.servers)
+        rtt_ms = None if one.distance is None else round(one.distance * 1e3, 3)
+        values.append({"name": one.name, "rtt_ms": rtt_ms, "alive": alive, "servers": count})
+        rows.append(
+            (one.name, "-" if rtt_ms is None else f"{rtt_ms:.1f} ms", f"{alive} of {count}")
         )
-    elif not answer.instances:
-        say(f"no {'' if options.all else 'healthy '}instance of {options.service}")
-    elif options.all:
+    via.show(values, Table(("datacenter", "round trip", "servers alive"), rows))
+
+
+async def nodes(*, via: Anywhere = ANYWHERE) -> None:
+    """List the nodes of the catalog, with their health and services."""
+    async with via.connect(filtered=True) as client:
+        found = await client.nodes()
+    rows = [
+        (
+            one.node.name,
+            one.node.address,
+            one.node.role.value,
+            one.health.status.value if one.health else "-",
+            " ".join(instance.service.id for instance in one.instances),
+        )
+        for one in found
+    ]
+    header = ("node", "address", "role", "node health", "services")
+    via.show([plain.node(one) for one in found], Table(header, rows))
+
+
+async def lookup(
+    service: str,
+    /,
+    *,
+    all: bool = False,
+    tag: str | None = None,
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """List the healthy instances of a service.
+
+    Args:
+        all: List the unhealthy ones too.
+        tag: List only those with this tag.
+
+    """
+    async with via.connect(filtered=True) as client:
+        answer = await client.lookup(
+            service, healthy=not all, tag=tag, consistency=consistency(stale=stale)
+        )
+    value = {
+        "service": answer.name,
+        "index": answer.index,
+        "age_s": round(answer.age, 3),
+        "instances": [plain.instance(one) for one in answer.instances],
+    }
+    if all:
         rows = [(*instance_row(one), reason(one)) for one in answer.instances]
-        print_table((*INSTANCE_HEADER, "reason"), rows)
+        via.show(value, Table((*INSTANCE_HEADER, "reason"), rows, f"no instance of {service}"))
     else:
-        print_table(INSTANCE_HEADER, map(instance_row, answer.instances))
+        rows = [instance_row(one) for one in answer.instances]
+        via.show(value, Table(INSTANCE_HEADER, rows, f"no healthy instance of {service}"))
+
+
+async def info(*, via: Anywhere = ANYWHERE) -> None:
+    """Show the agent: role, term, leader, indexes, peers."""
+    async with via.connect() as client:
+        found = await client.info()
+    width, lines = max(map(len, found)), []
+    for name, value in found.items():
+        if isinstance(value, dict):
+            text = ", ".join(f"{key} ({there})" for key, there in value.items()) or "-"
+        elif isinstance(value, bool):
+            text = yes_or_no(value)
+        elif name == "uptime":
+            text = f"{value:.0f} s"
+        else:
+            text = "-" if value in (None, "") else str(value)
+        lines.append(f"{name.replace('_', ' '):<{width}}  {text}")
+    via.show(found, *lines)
+
+
+async def rtt(
+    node: str, other: str = "", /, *, wan: bool = False, via: Anywhere = ANYWHERE
+) -> None:
+    """Estimate the round trip time between two nodes.
+
+    Args:
+        other: Default: the agent's node.
+        wan: Between servers of any data centre, named as NODE.DATACENTER.
+
+    """
+    async with via.connect(filtered=True) as client:
+        agent = await client.ask(Info())
+        if wan:
+            other = other or f"{agent.name}.{agent.datacenter}"
+            known = await client.ask(Datacenters())
+            found = [server.coordinate for one in known for server in one.servers]
+            places = {one.node: one for one in found if one is not None}
+        else:
+            other = other or agent.name
+            places = {one.node: one for one in (await client.ask(Coordinates())).value}
+    for name in (node, other):
+        if name not in places:
+            raise Failure(f"{name!r} has no coordinate: it does not exist, or has just joined")
+    seconds = places[node].distance(places[other])
+    if not isfinite(seconds):
+        raise Failure(f"the coordinates of {node!r} and {other!r} cannot be compared")
+    via.show(
+        {"from": node, "to": other, "rtt_ms": round(seconds * 1e3, 3)},
+        f"{node} to {other}: {seconds * 1e3:.3f} ms, by their coordinates",
+    )
 
 
 def reason(one: Instance) -> str:
@@ -157,47 +178,3 @@ def instance_row(one: Instance) -> tuple[str, ...]:
     tags = " ".join(one.service.tags)
     address = f"{one.address}:{one.service.port}" if one.service.port else one.address
     return (one.service.id, one.node.name, address, one.status.value, one.service.replication, tags)
-
-
-async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show the agent."""
-    found = await client.info()
-    if options.json:
-        print_json(found)
-        return
-    width = max(map(len, found))
-    for name, value in found.items():
-        if isinstance(value, dict):
-            text = ", ".join(f"{key} ({there})" for key, there in value.items()) or "-"
-        elif isinstance(value, bool):
-            text = yes_or_no(value)
-        elif name == "uptime":
-            text = f"{value:.0f} s"
-        else:
-            text = "-" if value in (None, "") else str(value)
-        say(f"{name.replace('_', ' '):<{width}}  {text}")
-
-
-async def rtt(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Estimate a round trip time from network coordinates."""
-    info = await client.ask(Info())
-    if options.wan:
-        other = options.other or f"{info.name}.{info.datacenter}"
-        known = await client.ask(Datacenters())
-        found = [server.coordinate for one in known for server in one.servers]
-        places = {one.node: one for one in found if one is not None}
-    else:
-        other = options.other or info.name
-        places = {one.node: one for one in (await client.ask(Coordinates())).value}
-    for name in (options.node, other):
-        if name not in places:
-            raise Failure(
-                f"rtt: {name!r} has no coordinate: the node does not exist, or has just joined"
-            )
-    seconds = places[options.node].distance(places[other])
-    if not isfinite(seconds):
-        raise Failure(f"rtt: the coordinates of {options.node!r} and {other!r} cannot be compared")
-    if options.json:
-        print_json({"from": options.node, "to": other, "rtt_ms": round(seconds * 1e3, 3)})
-    else:
-        say(f"{options.node} to {other}: {seconds * 1e3:.3f} ms, by their coordinates")

@@ -12,8 +12,6 @@ import catalog
 from catalog.errors import CatalogError, NotRegistered
 from catalog.interfaces.cli.config_file import RELOADED, Settings
 
-__all__ = ["Configured"]
-
 log = logging.getLogger("catalog")
 
 

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import argparse
 import logging
 import signal
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, Literal
 
 import trio
-from attrs import define, evolve, field
+from attrs import define, evolve, field, fields, frozen
+from cyclopts import Parameter
 
 import catalog
-from catalog.interfaces.cli.arguments import parse, version_line
+from catalog.config import JOIN_SECONDS
+from catalog.interfaces.cli.app import version_line
 from catalog.interfaces.cli.config_file import Settings, load_settings
+from catalog.interfaces.cli.connection import DEFAULT_AGENT
 from catalog.interfaces.cli.exit_status import (
     DONE,
     FAILED,
@@ -27,15 +29,20 @@ from catalog.interfaces.cli.exit_status import (
 from catalog.interfaces.cli.interfaces import Interfaces, has_http
 from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming, tune_collector
-from catalog.interfaces.cli.parser import DEFAULT_AGENT
+from catalog.interfaces.cli.parameters import (
+    Address,
+    Addresses,
+    AddressOrSocket,
+    Count,
+    Seconds,
+    Seeds,
+)
 from catalog.interfaces.cli.reload import Configured
 from catalog.interfaces.dns.settings import DnsSettings
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
 from rumor.errors import RumorError
-
-__all__ = ["configure", "run"]
 
 DEV_HTTP = "127.0.0.1:8500"
 LEAVE_SECONDS = 10.0
@@ -44,9 +51,83 @@ LEAVE_SECONDS = 10.0
 log = logging.getLogger("catalog")
 
 
-def run(options: argparse.Namespace) -> int:
-    """Run an agent until SIGINT or SIGTERM; return the exit status."""
-    settings = configure(options)
+@Parameter(name="*")
+@frozen(kw_only=True)
+class Flags:
+    """The settings that can be given without a configuration file.
+
+    Args:
+        dev: Run a single server in memory, for development.
+        server: Run a server, which takes part in Raft.
+        serverless: The cluster has no servers: services spread by gossip, and there are no keys,
+            sessions or locks.
+        bootstrap_expect: The number of servers that bootstrap a new cluster together: 1, 3 or 5.
+        data_dir: The directory for the Raft log and registrations. Default: keep them in memory.
+        bind: The address to listen on, which the others must reach.
+        advertise: Where the others reach this agent, if not at --bind: behind NAT, or with 0.0.0.0.
+        join: An agent of the cluster, or an SRV name. It may be repeated; one that answers is
+            enough.
+        join_timeout: How long to try the --join addresses before giving up.
+        name: A name that is unique in the cluster. Default: host name and port.
+        datacenter: The name of the data centre.
+        cluster: Agents with another cluster name are refused.
+        bind_wan: The address for servers of other data centres, TCP and UDP.
+        advertise_wan: Where other data centres reach this server, if not at --bind-wan.
+        retry_join_wan: The WAN address of a server in another data centre; it may be repeated.
+        http: Serve Consul's HTTP API here, usually 127.0.0.1:8500, or unix://PATH (extra: http).
+        ui: Serve the web page at /ui/ of --http, which is the default with --dev.
+        dns: Serve DNS here (UDP and TCP), usually 127.0.0.1:8600 (extra: dns).
+        dns_recursor: A resolver for other domains; it may be repeated. Default: they are refused.
+        log_json: Log one JSON object per line.
+        log_level: The least important messages to log.
+
+    """
+
+    dev: bool = False
+    server: bool = False
+    serverless: bool = False
+    bootstrap_expect: Count | None = None
+    data_dir: Path | None = None
+    bind: Address = DEFAULT_AGENT
+    advertise: Address | None = None
+    join: Seeds = ()
+    join_timeout: Seconds = JOIN_SECONDS
+    name: str | None = None
+    datacenter: str = "dc1"
+    cluster: str = "default"
+    bind_wan: Address | None = None
+    advertise_wan: Address | None = None
+    retry_join_wan: Seeds = ()
+    http: AddressOrSocket | None = None
+    ui: bool = False
+    dns: Address | None = None
+    dns_recursor: Addresses = ()
+    log_json: bool = False
+    log_level: Literal["debug", "info", "warning", "error"] = "info"
+
+
+NO_FLAGS: Final = Flags()
+
+
+def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
+    """Run an agent until SIGINT or SIGTERM; then a client leaves, and a server stops.
+
+    Raft, gossip and requests share one port (TCP and UDP). TLS, gossip encryption and access
+    control are set in the configuration file: see docs/production.md and docs/settings.md.
+
+    A second signal ends the agent at once. A server that stops transfers leadership and stays a
+    voter; `catalog leave` makes any agent leave the cluster.
+
+    To try things out: catalog agent --dev --http 127.0.0.1:8500 --dns 127.0.0.1:8600
+
+    One of three servers: catalog agent --server --bootstrap-expect 3 --data-dir ./s1 --name s1
+    --bind 127.0.0.1:8301 --join 127.0.0.1:8302 --join 127.0.0.1:8303
+
+    Args:
+        config: Settings and services, as TOML, instead of all other flags; SIGHUP reloads it.
+
+    """
+    settings = configure(flags, config)
     start_logging(settings.log_level, as_json=settings.log_json)
     log.info("%s starts %s", version_line(), _summary(settings.config))
     interfaces = Interfaces(
@@ -58,10 +139,10 @@ def run(options: argparse.Namespace) -> int:
         settings.ui,
     )
     interfaces.check()
-    if options.dev and not settings.ui:
+    if flags.dev and not settings.ui:
         log.info("for the web page, add --http HOST:PORT (extra: http)")
     tune_collector()
-    run = Run(settings, options.config, interfaces)
+    run = Run(settings, config, interfaces)
     try:
         trio.run(run.serve)
     except Exception as problem:
@@ -71,11 +152,11 @@ def run(options: argparse.Namespace) -> int:
         if not isinstance(error, catalog.CatalogError | QuorumError | RumorError | OSError):
             raise
         status = FAILED if run.opened else NO_START
-        text = sentence(error) if options.config else as_flags(sentence(error))
+        text = sentence(error) if config else as_flags(sentence(error))
         if settings.log_json:
             log.critical("%s", text)
             return status
-        raise Failure(f"agent: {text}", status) from None
+        raise Failure(text, status) from None
     return DONE
 
 
@@ -166,28 +247,28 @@ class Run:
             self._stop.set()
 
 
-def configure(options: argparse.Namespace) -> Settings:
+def configure(flags: Flags, file: Path | None = None) -> Settings:
     """Return the settings from the file or the flags; raise `Failure` if they are invalid."""
-    if options.config is not None:
-        return _from_file(options)
-    config = _from_flags(options)
-    http = options.http or _dev_http(options)
-    if options.ui and not http:
-        raise Failure(f"agent: --ui needs --http, for example {DEV_HTTP}", USAGE)
+    if file is not None:
+        return _from_file(file, flags)
+    config = _from_flags(flags)
+    http = flags.http or _dev_http(flags)
+    if flags.ui and not http:
+        raise Failure(f"--ui needs --http, for example {DEV_HTTP}", USAGE)
     return Settings(
         config,
-        log_level=options.log_level,
-        log_json=options.log_json,
+        log_level=flags.log_level,
+        log_json=flags.log_json,
         http=http,
-        ui=bool(http) and (options.ui or options.dev),
-        dns=options.dns,
-        dns_settings=DnsSettings(recursors=options.dns_recursor),
+        ui=bool(http) and (flags.ui or flags.dev),
+        dns=flags.dns,
+        dns_settings=DnsSettings(recursors=flags.dns_recursor),
     )
 
 
-def _dev_http(options: argparse.Namespace) -> str | None:
+def _dev_http(flags: Flags) -> str | None:
     """Return Consul's usual HTTP address for a plain `--dev`, if it can be used."""
-    if not options.dev or options.bind != DEFAULT_AGENT or not has_http():
+    if not flags.dev or flags.bind != DEFAULT_AGENT or not has_http():
         return None
     try:
         socket.create_server(parse_address(DEV_HTTP)).close()
@@ -196,46 +277,45 @@ def _dev_http(options: argparse.Namespace) -> str | None:
     return DEV_HTTP
 
 
-def _from_file(options: argparse.Namespace) -> Settings:
-    usual = vars(parse(["agent", "--config", str(options.config)]))
-    for name, value in vars(options).items():
-        if value != usual[name]:
-            flag = "--" + name.replace("_", "-")
-            raise Failure(f"agent: {flag} does not go with --config: write it into the file", USAGE)
+def _from_file(file: Path, flags: Flags) -> Settings:
+    for one in fields(Flags):
+        if getattr(flags, one.name) != one.default:
+            flag = "--" + one.name.replace("_", "-")
+            raise Failure(f"{flag} does not go with --config: write it into the file", USAGE)
     try:
-        return load_settings(options.config)
+        return load_settings(file)
     except ValueError as error:
-        raise Failure(f"agent: {sentence(error)}", USAGE) from None
+        raise Failure(sentence(error), USAGE) from None
 
 
-def _from_flags(options: argparse.Namespace) -> catalog.AgentConfig:
-    name = options.name or f"{socket.gethostname()}-{options.bind.rpartition(':')[2]}"
+def _from_flags(flags: Flags) -> catalog.AgentConfig:
+    name = flags.name or f"{socket.gethostname()}-{flags.bind.rpartition(':')[2]}"
     try:
-        _check_flags(options)
+        _check_flags(flags)
         places: dict[str, Any] = {
-            "datacenter": options.datacenter,
-            "cluster": options.cluster,
-            "serverless": options.serverless,
-            "bind_wan": options.bind_wan,
-            "advertise_wan": options.advertise_wan,
-            "retry_join_wan": tuple(options.retry_join_wan),
+            "datacenter": flags.datacenter,
+            "cluster": flags.cluster,
+            "serverless": flags.serverless,
+            "bind_wan": flags.bind_wan,
+            "advertise_wan": flags.advertise_wan,
+            "retry_join_wan": flags.retry_join_wan,
         }
-        if options.dev:
-            return evolve(catalog.AgentConfig.dev(name=name, bind=options.bind), **places)
+        if flags.dev:
+            return evolve(catalog.AgentConfig.dev(name=name, bind=flags.bind), **places)
         return catalog.AgentConfig(
             name,
-            server=options.server,
-            bind=options.bind,
-            advertise=options.advertise,
-            data_dir=options.data_dir,
-            join=tuple(options.join),
-            retry_join=options.join_timeout,
-            bootstrap_expect=options.bootstrap_expect or 0,
+            server=flags.server,
+            bind=flags.bind,
+            advertise=flags.advertise,
+            data_dir=flags.data_dir,
+            join=flags.join,
+            retry_join=flags.join_timeout,
+            bootstrap_expect=flags.bootstrap_expect or 0,
             **places,
         )
     except (ValueError, TypeError) as error:
         text = as_flags(sentence(error))
-        raise Failure(f"agent: {text}; see catalog agent --help", USAGE) from None
+        raise Failure(f"{text}; see catalog agent --help", USAGE) from None
 
 
 def as_flags(text: str) -> str:
@@ -245,24 +325,24 @@ def as_flags(text: str) -> str:
     return text
 
 
-def _check_flags(options: argparse.Namespace) -> None:
+def _check_flags(flags: Flags) -> None:
     """Reject conflicting flags."""
-    servers = {"--bootstrap-expect": options.bootstrap_expect, "--data-dir": options.data_dir}
-    others = {"--server": options.server, "--join": options.join, "--advertise": options.advertise}
-    if options.dev:
+    servers = {"--bootstrap-expect": flags.bootstrap_expect, "--data-dir": flags.data_dir}
+    others = {"--server": flags.server, "--join": flags.join, "--advertise": flags.advertise}
+    if flags.dev:
         for flag, value in (servers | others).items():
             if value:
                 raise ValueError(f"--dev is one server alone, in memory: leave {flag} out")
         return
-    if options.server and not options.bootstrap_expect and not options.data_dir:
+    if flags.server and not flags.bootstrap_expect and not flags.data_dir:
         raise ValueError(
             "a server needs --data-dir, or else --bootstrap-expect: 1 to be alone, 3 or 5 to "
             "found a cluster with others"
         )
-    if options.bootstrap_expect and not options.server:
+    if flags.bootstrap_expect and not flags.server:
         raise ValueError("--bootstrap-expect is for servers only: add --server, or leave it out")
-    if options.bind.startswith(("0.0.0.0:", "[::]:")) and not options.advertise:
+    if flags.bind.startswith(("0.0.0.0:", "[::]:")) and not flags.advertise:
         raise ValueError(
-            f"--bind {options.bind} listens on all interfaces: "
+            f"--bind {flags.bind} listens on all interfaces: "
             f"set --advertise to the address at which others reach this agent"
         )

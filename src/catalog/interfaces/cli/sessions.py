@@ -2,87 +2,98 @@
 
 from __future__ import annotations
 
-import argparse
+from cyclopts import App
 
-import catalog
 from catalog.cluster.requests import Info
 from catalog.features.sessions.requests import GetSession, RenewSession
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.cli import plain
-from catalog.interfaces.cli.asking import ask
+from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import Failure
-from catalog.interfaces.cli.output import print_json, print_table, say
-from catalog.interfaces.cli.queries import consistency
-
-__all__ = ["run"]
+from catalog.interfaces.cli.output import Table
+from catalog.interfaces.cli.parameters import (
+    Delay,
+    Seconds,
+    Stale,
+    consistency,
+)
 
 HEADER = ("id", "node", "name", "ttl", "behaviour", "lock delay", "index")
 
-
-def run(options: argparse.Namespace) -> None:
-    """Run the subcommand."""
-    questions = {
-        "create": create,
-        "list": list_sessions,
-        "info": info,
-        "renew": renew,
-        "destroy": destroy,
-    }
-    ask(questions[options.verb], options)
+session = App(name="session", help="Create, show, renew and destroy sessions.")
 
 
-async def create(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Create a session and print only its ID, for scripts."""
-    session = await client.create_session(
-        options.node or (await client.ask(Info())).name,
-        name=options.name,
-        ttl=options.ttl,
-        behaviour=Behaviour(options.behaviour),
-        lock_delay=options.lock_delay,
-    )
-    if options.json:
-        print_json({"id": session})
-    else:
-        say(session)
+@session.command
+async def create(
+    *,
+    node: str = "",
+    name: str = "",
+    ttl: Seconds | None = None,
+    lock_delay: Delay = 15.0,
+    behaviour: Behaviour = Behaviour.RELEASE,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Create a session and print its ID.
+
+    Args:
+        node: The node with which the session ends. Default: the agent's.
+        name: A description.
+        ttl: The session expires unless it is renewed within this time. Default: never.
+        lock_delay: Its keys stay locked for this time after it is lost.
+        behaviour: What happens to the keys that it holds when it ends.
+
+    """
+    async with via.connect() as client:
+        node = node or (await client.ask(Info())).name
+        created = await client.create_session(
+            node, name=name, ttl=ttl, behaviour=behaviour, lock_delay=lock_delay
+        )
+    via.show({"id": created}, created)
 
 
-async def list_sessions(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """List all sessions, or a node's."""
-    _show(await client.sessions(options.node, consistency=consistency(options)), options)
+@session.command(name="list")
+async def list_sessions(*, node: str = "", stale: Stale = False, via: Anywhere = ANYWHERE) -> None:
+    """List the sessions.
+
+    Args:
+        node: List only those of this node.
+
+    """
+    async with via.connect(filtered=True) as client:
+        _show(via, *await client.sessions(node, consistency=consistency(stale=stale)))
 
 
-async def info(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show one session."""
-    found = (await client.ask(GetSession(options.id))).value
+@session.command
+async def info(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Show a session."""
+    async with via.connect() as client:
+        _show(via, _existing(id, (await client.ask(GetSession(id))).value))
+
+
+@session.command
+async def renew(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Keep a session alive for another TTL."""
+    async with via.connect() as client:
+        _show(via, _existing(id, await client.ask(RenewSession(id))))
+
+
+@session.command
+async def destroy(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Destroy a session; a missing session is not an error."""
+    async with via.connect() as client:
+        index = await client.destroy_session(id)
+    via.show({"id": id, "index": index}, f"session {id} has ended, as of index {index}")
+
+
+def _existing(id: str, found: Session | None) -> Session:
     if found is None:
-        raise Failure(f"session info: there is no session {options.id!r}: it has ended")
-    _show((found,), options)
+        raise Failure(f"there is no session {id!r}: it has ended")
+    return found
 
 
-async def renew(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Keep a session alive."""
-    found = await client.ask(RenewSession(options.id))
-    if found is None:
-        raise Failure(f"session renew: there is no session {options.id!r}: it has ended")
-    _show((found,), options)
-
-
-async def destroy(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """End a session."""
-    index = await client.destroy_session(options.id)
-    if options.json:
-        print_json({"id": options.id, "index": index})
-    else:
-        say(f"session {options.id} has ended, as of index {index}")
-
-
-def _show(sessions: tuple[Session, ...], options: argparse.Namespace) -> None:
-    if options.json:
-        print_json([plain.session(one) for one in sessions])
-    elif not sessions:
-        say("no sessions")
-    else:
-        print_table(HEADER, map(_row, sessions))
+def _show(via: Anywhere, *sessions: Session) -> None:
+    rows = [_row(one) for one in sessions]
+    via.show([plain.session(one) for one in sessions], Table(HEADER, rows, "no sessions"))
 
 
 def _row(one: Session) -> tuple[object, ...]:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import argparse
 import json
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 import trio
 from attrs import evolve, frozen
@@ -18,20 +17,22 @@ from catalog.features.kv.values import KeyChange
 from catalog.features.services.queries import Checks, Nodes, Services
 from catalog.features.services.values import View
 from catalog.interfaces.cli import plain
-from catalog.interfaces.cli.asking import ask
+from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import USAGE, Failure
-from catalog.interfaces.cli.output import print_json, print_table, say
+from catalog.interfaces.cli.output import Table, print_json, print_text
+from catalog.interfaces.cli.parameters import (
+    Count,
+)
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
 from catalog.store.query import Read
 
-__all__ = ["run"]
-
+Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")
 """The watch types that take no name."""
 
 
 @frozen
-class News:
+class Update:
     """One item of output, as a JSON object and as lines of text."""
 
     value: dict[str, Any]
@@ -42,73 +43,99 @@ class News:
     """True for the initial state, false for a change."""
 
 
-def run(options: argparse.Namespace) -> None:
-    """Watch until interrupted, or until the requested number of changes."""
-    if options.type in UNNAMED and options.name:
-        raise Failure(f"watch: --type {options.type} takes no name", USAGE)
-    if options.type in ("service", "key") and not options.name:
-        raise Failure(f"watch: which {options.type}? give its name", USAGE)
-    ask(watch, options)
+async def watch(
+    name: str = "",
+    /,
+    *,
+    type: Watched = "service",
+    changes: Count | None = None,
+    exec: str = "",
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Show a service, keys, nodes, checks or events, and then each change.
+
+    With --json it prints one object per line: first the current state, then the changes.
+
+    Args:
+        type: A service's instances, the list of services, all nodes, all checks, one key, the keys
+            that begin with NAME, or the events with this or any name.
+        changes: End after this many changes. Default: never.
+        exec: Run this shell command at the start and for each change, with the JSON object on its
+            standard input, in place of printing.
+
+    """
+    if type in UNNAMED and name:
+        raise Failure(f"--type {type} takes no name", USAGE)
+    if type in ("service", "key") and not name:
+        raise Failure(f"which {type}? give its name", USAGE)
+    async with (
+        via.connect(filtered=True) as client,
+        aclosing(_updates(client, type, name)) as updates,
+    ):
+        count = 0
+        async for update in updates:
+            if exec:
+                await _hand_over(update.value, exec)
+            elif via.json:
+                print_json(update.value, compact=True)
+            else:
+                print_text(
+                    *update.lines, *([Table(update.header, update.rows)] if update.rows else [])
+                )
+            count += not update.first
+            if count == changes:
+                return
 
 
-async def watch(client: catalog.Catalog, options: argparse.Namespace) -> None:
-    """Show the current state, then the changes."""
-    match options.type:
+def _updates(client: catalog.Catalog, kind: Watched, name: str) -> AsyncGenerator[Update, None]:
+    match kind:
         case "service":
-            news = watch_service(client, options.name)
+            return watch_service(client, name)
         case "key" | "prefix":
-            news = watch_keys(client, options.name, alone=options.type == "key")
+            return watch_keys(client, name, alone=kind == "key")
         case "event":
-            news = watch_events(client, options.name)
+            return watch_events(client, name)
         case _:
-            news = watch_all(client, options.type)
-    left = options.changes
-    async with aclosing(news):
-        async for one in news:
-            await _show(one, options)
-            if not one.first and left is not None:
-                left -= 1
-                if left == 0:
-                    return
+            return watch_all(client, kind)
 
 
-async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[News, None]:
+async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
     """Yield the instances, then each one that is added, changed or removed."""
     async with client.subscribe(name) as subscription:
-        async for news in subscription:
-            if isinstance(news, View):
-                value = {"kind": "view", "index": news.index}
-                value["instances"] = [plain.instance(one) for one in news.instances]
-                rows = tuple(map(instance_row, news.instances))
+        async for update in subscription:
+            if isinstance(update, View):
+                value = {"kind": "view", "index": update.index}
+                value["instances"] = [plain.instance(one) for one in update.instances]
+                rows = tuple(map(instance_row, update.instances))
                 empty = () if rows else (f"no instance of {name} yet",)
-                yield News(value, empty, INSTANCE_HEADER, rows, first=True)
+                yield Update(value, empty, INSTANCE_HEADER, rows, first=True)
                 continue
-            service, node, address, status, *_ = instance_row(news.instance)
-            line = f"{news.kind.value:<7}  {service} on {node} at {address}: {status}"
-            if why := reason(news.instance):
+            service, node, address, status, *_ = instance_row(update.instance)
+            line = f"{update.kind.value:<7}  {service} on {node} at {address}: {status}"
+            if why := reason(update.instance):
                 line += f": {why}"
-            yield News(plain.change(news), (_now(line),))
+            yield Update(plain.change(update), (_now(line),))
 
 
 async def watch_keys(
     client: catalog.Catalog, prefix: str, *, alone: bool
-) -> AsyncGenerator[News, None]:
+) -> AsyncGenerator[Update, None]:
     """Yield the keys, then each change; `alone` selects one key instead of a prefix."""
     async with client.subscribe_keys(prefix) as subscription:
-        async for news in subscription:
-            if isinstance(news, KeyChange):
-                if news.key == prefix or not alone:
-                    value = plain.key_change(news)
-                    yield News(value, (_now(f"{value['kind']:<7}  {news.key}"),))
+        async for update in subscription:
+            if isinstance(update, KeyChange):
+                if update.key == prefix or not alone:
+                    value = plain.key_change(update)
+                    yield Update(value, (_now(f"{value['kind']:<7}  {update.key}"),))
                 continue
-            items = [one for one in news if one.key == prefix or not alone]
+            items = [one for one in update if one.key == prefix or not alone]
             value = {"kind": "view", "keys": [plain.key_value(one) for one in items]}
             rows = tuple((one.key, len(one.value), one.modify_index) for one in items)
             empty = () if rows else (f"no key {prefix} yet",)
-            yield News(value, empty, ("key", "bytes", "index"), rows, first=True)
+            yield Update(value, empty, ("key", "bytes", "index"), rows, first=True)
 
 
-async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[News, None]:
+async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
     """Yield each event from now on."""
     known = await client.ask(Events(name))
     seen = {one.id for one in known.events}
@@ -117,11 +144,11 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[New
         for one in known.events:
             if one.id not in seen:
                 text = f"{one.name}  {one.payload.decode(errors='replace')}"
-                yield News(plain.event(one), (_now(text),))
+                yield Update(plain.event(one), (_now(text),))
         seen = {one.id for one in known.events}
 
 
-async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[News, None]:
+async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
     """Yield all services, nodes or checks, and again whenever one of them changes."""
     reads: dict[str, Read[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
     read, shown, first = reads[kind], None, True
@@ -130,7 +157,7 @@ async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[News, 
         if first or reply.value != shown:
             lines = () if first else (_now(f"{kind} have changed"),)
             value = {"kind": kind, "index": reply.index, kind: _plain(kind, reply.value)}
-            yield News(value, lines, *_table(kind, reply.value), first=first)
+            yield Update(value, lines, *_table(kind, reply.value), first=first)
         shown, first = reply.value, False
         read = evolve(read, after=reply.index)
 
@@ -169,25 +196,12 @@ def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, 
     )
 
 
-async def _show(news: News, options: argparse.Namespace) -> None:
-    if options.exec:
-        await _hand_over(news.value, options.exec)
-        return
-    if options.json:
-        print_json(news.value, compact=True)
-        return
-    for line in news.lines:
-        say(line)
-    if news.rows:
-        print_table(news.header, news.rows)
-
-
 async def _hand_over(value: dict[str, Any], line: str) -> None:
     """Run a shell command with a value on its standard input, and wait until it exits."""
     data = json.dumps(value, ensure_ascii=False).encode() + b"\n"
     done = await trio.run_process(["/bin/sh", "-c", line], stdin=data, check=False)
     if done.returncode:
-        raise Failure(f"watch: the command of --exec ended with status {done.returncode}")
+        raise Failure(f"the command of --exec ended with status {done.returncode}")
 
 
 def _now(line: str) -> str:

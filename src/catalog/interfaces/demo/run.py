@@ -58,7 +58,7 @@ def run(options: Options) -> int:
 
     """
     if not options.partition and importlib.util.find_spec("httpx") is None:
-        raise Failure("demo: its HTTP checks need httpx: pip install 'quorumkit[checks]'")
+        raise Failure("its HTTP checks need httpx: pip install 'quorumkit[checks]'")
     return trio.run(_main, options)
 
 
@@ -70,7 +70,7 @@ async def _main(options: Options) -> int:
         try:
             supervisor = Supervisor.open(options.keep)
         except (OSError, ValueError) as error:
-            raise Failure(f"demo: {sentence(error)}") from None
+            raise Failure(sentence(error)) from None
         try:
             async with showing(display, scene), trio.open_nursery() as nursery:
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from catalog.interfaces.cli import main
-from catalog.interfaces.cli.parser import TOKEN_VARIABLE
+from catalog.interfaces.cli.connection import TOKEN_VARIABLE
 
 LIMIT_SECONDS = 60
 

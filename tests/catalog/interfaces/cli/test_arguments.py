@@ -12,9 +12,10 @@ from typing import TypeAlias
 import pytest
 
 from catalog.interfaces.cli import main
-from catalog.interfaces.cli.arguments import build_parser, parse
+from catalog.interfaces.cli.lock import with_delimiter
 from catalog.interfaces.cli.output import print_json, table
 from catalog.interfaces.cli.serve import configure
+from tests.catalog.interfaces.cli.parsing import parse
 
 Capture: TypeAlias = pytest.CaptureFixture[str]
 
@@ -28,9 +29,10 @@ COMMANDS = (
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("", "required: COMMAND"),
-        ("frobnicate", "invalid choice: 'frobnicate'"),
-        ("agent --bnd 127.0.0.1:1", "unrecognized arguments: --bnd"),
+        ("", "a command is missing"),
+        ("frobnicate", 'Unknown command "frobnicate"'),
+        ("agent --bnd 127.0.0.1:1", "Did you mean --bind?"),
+        ("agent --boot 3", "--boot"),  # a later flag must not change what a script means
         ("agent --bind nowhere", "must be host:port"),
         ("agent --bind 127.0.0.1:99999", "must be host:port"),
         ("agent --bind ::1:8300", "in brackets"),
@@ -43,32 +45,35 @@ COMMANDS = (
         ("agent --server --bootstrap-expect 99", "at most"),
         ("agent --dev --server", "leave --server out"),
         ("agent --dev --join 127.0.0.1:1", "leave --join out"),
-        ("agent --log-level loud", "invalid choice: 'loud'"),
+        ("agent --log-level loud", 'Invalid value "loud"'),
         ("members --agent 8300", "must be host:port"),
-        ("lookup", "required: SERVICE"),
+        ("lookup", "SERVICE requires"),
         ("watch web --changes none", "not a number of 1 or more"),
-        ("kv", "required: VERB"),
-        ("kv get", "required: KEY"),
+        ("kv", "a command is missing"),
+        ("kv get", "KEY requires"),
         ("kv put key value --cas -1", "not a number of 0 or more"),
+        ("kv put key --flgs", "no such flag"),
         ("kv put key value --cas x", "not a number of 0 or more"),
         ("kv delete key --recurse --cas 1", "use one of them"),
         ("kv put key value --cas 1 --acquire s", "not allowed with"),
-        ("session", "required: VERB"),
+        ("session", "a command is missing"),
         ("session create --ttl 0", "not a number of seconds"),
         ("services register", "give a name"),
+        ("services register web --dc away", "Unknown option: --dc"),
+        ("services --agent 127.0.0.1:1 register web", "see catalog services --help"),
         ("services register web --meta nothing", "not KEY=VALUE"),
         ("services register web --ttl 5 --http http://x", "not allowed with"),
         ("maint --enable --disable", "not allowed with"),
         ("watch", "which service?"),
         ("watch x --type nodes", "takes no name"),
-        ("watch x --type weather", "invalid choice"),
-        ("lock", "required: KEY"),
+        ("watch x --type weather", "Choose from"),
+        ("lock", "KEY requires"),
         ("lock key", "name the program"),
         ("lock key --timeout 5 true", "before KEY"),
-        ("completion cmd", "invalid choice"),
+        ("completion cmd", "Choose from"),
         ("demo --seconds 0", "not a number of seconds"),
         ("demo --seconds soon", "not a number of seconds"),
-        ("demo --servers 4", "invalid choice: 4"),
+        ("demo --servers 4", "Choose from: 3, 5"),
     ],
 )
 def test_a_wrong_line_is_refused_with_one_line_and_status_2(
@@ -87,24 +92,21 @@ def test_a_wrong_line_is_refused_with_one_line_and_status_2(
 @pytest.mark.parametrize("command", COMMANDS)
 def test_every_command_explains_itself(command: str, capsys: Capture) -> None:
     """`--help` ends with status 0 and says what the command does."""
-    with pytest.raises(SystemExit) as end:
-        main([command, "--help"])
+    assert 0 == main([command, "--help"])
 
     out = capsys.readouterr().out
-    assert end.value.code == 0
-    assert out.startswith(f"usage: catalog {command}")
-    assert len(out.splitlines()) > 5
+    assert out.startswith(f"Usage: catalog {command}")
+    assert len(out.splitlines()) > 2
 
 
 def test_help_lists_every_command_and_every_exit_status(capsys: Capture) -> None:
     """A person finds all of it from `catalog --help`."""
-    with pytest.raises(SystemExit):
-        main(["--help"])
+    assert 0 == main(["--help"])
 
     out = capsys.readouterr().out
-    assert all(re.search(rf"^    {command}\b", out, re.MULTILINE) for command in COMMANDS)
+    assert all(re.search(rf"^. {command} +[A-Z]", out, re.MULTILINE) for command in COMMANDS)
     assert all(f" {status} " in out for status in (0, 1, 2, 3, 4))
-    assert "examples:" in out
+    assert "Examples:" in out
 
 
 def test_the_module_is_the_command() -> None:
@@ -132,7 +134,7 @@ def test_the_flags_of_an_agent_become_its_settings(tmp_path: Path) -> None:
     flags = f"agent --server --bootstrap-expect 3 --data-dir {tmp_path} --name n1 --cluster c"
     more = "--bind 127.0.0.1:1 --join 127.0.0.1:2 --join 127.0.0.1:3 --datacenter d"
 
-    config = configure(parse([*flags.split(), *more.split()])).config
+    config = configure(parse([*flags.split(), *more.split()])["flags"]).config
 
     assert config.server
     assert (config.name, config.cluster, config.datacenter) == ("n1", "c", "d")
@@ -145,7 +147,9 @@ def test_a_server_takes_wan_flags(kind: str) -> None:
     """A development server takes them too, so that users can try two data centres."""
     places = "--bind-wan 0.0.0.0:4 --advertise-wan 127.0.0.1:4 --retry-join-wan 127.0.0.1:5"
 
-    config = configure(parse(["agent", *kind.split(), "--datacenter", "d", *places.split()])).config
+    config = configure(
+        parse(["agent", *kind.split(), "--datacenter", "d", *places.split()])["flags"]
+    ).config
 
     assert (config.bind_wan, config.advertise_wan) == ("0.0.0.0:4", "127.0.0.1:4")
     assert (config.datacenter, config.retry_join_wan) == ("d", ("127.0.0.1:5",))
@@ -153,7 +157,7 @@ def test_a_server_takes_wan_flags(kind: str) -> None:
 
 def test_a_dev_agent_is_one_server_in_memory() -> None:
     """It needs no other flag, no peers and no disk."""
-    config = configure(parse(["agent", "--dev"])).config
+    config = configure(parse(["agent", "--dev"])["flags"]).config
 
     assert (config.server, config.bootstrap_expect, config.data_dir) == (True, 1, None)
 
@@ -197,20 +201,34 @@ def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys
     assert "'nam'" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "tcsh"])
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 def test_shells_complete_the_command(shell: str, capsys: Capture) -> None:
     """The script knows the commands."""
     assert 0 == main(["completion", shell])
     assert "snapshot" in capsys.readouterr().out
 
 
-def test_flags_before_a_verb_are_not_forgotten() -> None:
-    """`services` takes its flags on either side of its verb."""
-    assert parse(["services", "--json", "list"]).json
-    assert parse(["services", "list", "--json"]).json
-    assert not parse(["services", "list"]).json
+def test_services_lists_without_a_verb() -> None:
+    """`services` is short for `services list`, with the same flags."""
+    assert parse(["services", "--json"])["via"].json
+    assert parse(["services", "list", "--json"])["via"].json
+    assert not parse(["services", "list"])["via"].json
 
 
-def test_abbreviated_flags_are_refused() -> None:
-    """A flag added later must not change what an older script means."""
-    assert not build_parser().allow_abbrev
+@pytest.mark.parametrize("flags", ["", "--ttl 5", "--ttl=5 --pass-stdin", "--json --slots 2"])
+@pytest.mark.parametrize("key", ["key", "key --", "-- key"])
+def test_the_flags_of_a_locked_program_are_its_own(flags: str, key: str) -> None:
+    """Everything after the key goes to the program, even flags that `lock` has too."""
+    program = ("prog", "--ttl", "1", "--help", "--", "-c")
+
+    given = parse(with_delimiter(["lock", *flags.split(), *key.split(), *program]))
+
+    assert ("key", program) == (given["key"], given["program"])
+
+
+@pytest.mark.parametrize("text", ["none", "null", "true", "[1]", "{}", "-5", "@x", ""])
+def test_texts_arrive_unchanged(text: str) -> None:
+    """The parser gives no meaning to a value or a tag."""
+    assert text == parse(["kv", "put", "key", text])["value"]
+    assert text == parse(["lookup", "web", "--tag", text])["tag"]
+    assert (text,) == parse(["services", "register", "web", "--tag", text])["tag"]

@@ -8,12 +8,12 @@ import pytest
 from attrs import evolve
 
 import rumor
+from catalog.config import JOIN_SECONDS
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.services.checks import HttpCheck, TtlCheck
 from catalog.features.services.values import Service
-from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import Settings, load_settings, parse_settings
 from catalog.interfaces.dns.settings import DnsSettings
 
@@ -63,7 +63,7 @@ def test_a_file_can_contain_all_settings():
         server=True,
         data_dir="/var/lib/catalog",
         join=["10.0.0.2:8300"],
-        retry_join=parse(["agent"]).join_timeout,
+        retry_join=JOIN_SECONDS,
         hold=3,
         meta={"rack": "r1"},
         autopilot=AutopilotConfig(stable_seconds=30),

@@ -12,12 +12,12 @@ import pytest
 
 from catalog import AgentConfig, ConfigError
 from catalog.cluster.operator import HealthReport, ServerHealth
-from catalog.interfaces.cli import local_agent, main
-from catalog.interfaces.cli.arguments import parse
+from catalog.interfaces.cli import connection, main
 from catalog.interfaces.cli.config_file import parse_settings
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.health import problem_of
 from catalog.interfaces.cli.logs import JsonLines
+from tests.catalog.interfaces.cli.parsing import parse
 
 
 def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
@@ -41,11 +41,10 @@ def test_certificates_are_created_and_renewed(tmp_path, monkeypatch):
 
 def test_the_command_finds_the_local_agent(tmp_path, monkeypatch):
     """Flags come before the environment, and that before the installed file."""
-    monkeypatch.setattr(local_agent, "DIRECTORY", tmp_path)
+    monkeypatch.setattr(connection, "DIRECTORY", tmp_path)
 
     def found(*flags: str) -> tuple[str, Path | None]:
-        options = parse(["members", *flags])
-        local_agent.locate(options)
+        options = parse(["members", *flags])["via"].located()
         return options.agent, options.tls_ca
 
     assert ("127.0.0.1:8300", None) == found()

@@ -14,12 +14,12 @@ from starlette.responses import Response
 from starlette.routing import Route
 
 from catalog.errors import ConfigError, StartError
-from catalog.interfaces.cli.arguments import parse
 from catalog.interfaces.cli.config_file import parse_settings
 from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.server import serve_http
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.rpc.request import CALLER_ADDRESS
+from tests.catalog.interfaces.cli.parsing import parse
 
 
 async def caller(_request):
@@ -102,7 +102,7 @@ async def test_https_can_require_client_certificates(nursery, tmp_path):
 async def test_a_unix_socket_has_its_mode(nursery, tmp_path, settings, mode):
     """Its clients may send any `Host`, because browsers cannot use it."""
     path = tmp_path / "s"
-    bind = parse(["agent", "--http", f"unix://{path}"]).http
+    bind = parse(["agent", "--http", f"unix://{path}"])["flags"].http
     await start(nursery, "127.0.0.1:0", bind, **settings)
 
     assert mode == path.stat().st_mode & 0o777

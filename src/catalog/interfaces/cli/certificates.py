@@ -1,14 +1,13 @@
-"""`catalog tls create`: a certificate authority, and certificates for agents and users."""
+"""The files of `catalog tls create`: an authority, and certificates for agents and users."""
 
 from __future__ import annotations
 
-import argparse
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
 
-from catalog.config.tls import ROLE_NAME, role_name
-from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
+from catalog.config.tls import role_name
+from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import say
 from quorumkit.durable_files import write_durably
 
@@ -18,12 +17,9 @@ try:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 except ModuleNotFoundError:
-    raise Failure("tls: this needs an extra: pip install 'quorumkit[encryption]'") from None
+    raise Failure("this needs an extra: pip install 'quorumkit[encryption]'") from None
 
-__all__ = ["run"]
 
-AUTHORITY = "ca"
-AUTHORITY_DAYS, DAYS = 3650, 365
 CLOCK_SKEW = timedelta(hours=1)
 """A certificate is valid from this long before its creation, for machines with slow clocks."""
 LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
@@ -31,23 +27,8 @@ LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 PEM = serialization.Encoding.PEM
 
 
-def run(options: argparse.Namespace) -> None:
-    """Create the files that the options describe."""
-    if (options.role == AUTHORITY) == bool(options.names):
-        raise Failure("tls create: ca takes no NAME, and the other roles need one", USAGE)
-    for name in (*options.names, *options.host):
-        if name in ("", AUTHORITY) or "/" in name or ROLE_NAME.fullmatch(name):
-            raise Failure(f"tls create: {name!r} cannot be used as a name; choose another", USAGE)
-    try:
-        if options.role == AUTHORITY:
-            _create_authority(options.directory, options.days or AUTHORITY_DAYS)
-        for name in options.names:
-            _create_certificate(name, options)
-    except (OSError, OverflowError, TypeError, ValueError) as error:
-        raise Failure(f"tls create: {sentence(error)}") from None
-
-
-def _create_authority(directory: Path, days: int) -> None:
+def create_authority(directory: Path, days: int) -> None:
+    """Write `ca.pem` and `ca.key`."""
     path = directory / "ca.pem"
     if path.exists():
         raise ValueError(f"{path} exists and was not changed; use another --directory")
@@ -76,8 +57,10 @@ def _create_authority(directory: Path, days: int) -> None:
     _sign(builder, key, path, "the certificate authority")
 
 
-def _create_certificate(name: str, options: argparse.Namespace) -> None:
-    directory: Path = options.directory
+def create_certificate(
+    directory: Path, name: str, role: str, *, datacenter: str, hosts: tuple[str, ...], days: int
+) -> None:
+    """Write `NAME.pem`, signed by the authority in the directory, and `NAME.key`."""
     if not (directory / "ca.key").exists():
         raise ValueError(
             f"{directory.resolve()} has no ca.key: name the authority's --directory, or create an "
@@ -87,13 +70,13 @@ def _create_certificate(name: str, options: argparse.Namespace) -> None:
     authority = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
     if authority.public_key() != signer.public_key():
         raise ValueError(f"ca.key in {directory} is not the key of the first certificate in ca.pem")
-    role = role_name(options.role, options.datacenter)
-    hosts = (*options.host, *(() if options.role == "user" else LOCAL_HOSTS))
-    names = [x509.DNSName(name), x509.DNSName(role), *map(_host, hosts)]
+    certified = role_name(role, datacenter)
+    hosts = (*hosts, *(() if role == "user" else LOCAL_HOSTS))
+    names = [x509.DNSName(name), x509.DNSName(certified), *map(_host, hosts)]
     purposes = [ExtendedKeyUsageOID.CLIENT_AUTH]
-    if options.role != "user":
+    if role != "user":
         purposes.append(ExtendedKeyUsageOID.SERVER_AUTH)
-    end = min(datetime.now(UTC) + timedelta(options.days or DAYS), authority.not_valid_after_utc)
+    end = min(datetime.now(UTC) + timedelta(days), authority.not_valid_after_utc)
     builder = (
         _builder(_subject(name), _key(directory / f"{name}.key"), end)
         .issuer_name(authority.subject)
@@ -101,7 +84,7 @@ def _create_certificate(name: str, options: argparse.Namespace) -> None:
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
     )
-    _sign(builder, signer, directory / f"{name}.pem", f"{name} as {role}")
+    _sign(builder, signer, directory / f"{name}.pem", f"{name} as {certified}")
 
 
 def _key(path: Path) -> ec.EllipticCurvePrivateKey:
