@@ -12,6 +12,7 @@ from catalog.cluster.requests import MemberHealth as MemberHealth
 from catalog.cluster.requests import Role as Role
 from catalog.config.access import AccessConfig as AccessConfig
 from catalog.config.agent import AgentConfig as AgentConfig
+from catalog.config.autopilot import AutopilotConfig as AutopilotConfig
 from catalog.config.tls import Trust as Trust
 from catalog.errors import AccessDisabled as AccessDisabled
 from catalog.errors import AgentFailed as AgentFailed
@@ -56,6 +57,7 @@ from catalog.features.sessions.values import Behaviour as Behaviour
 from catalog.node import RunningNode as RunningNode
 from catalog.open import open_node as open_node
 from catalog.remote import connect_node as connect_node
+from catalog.replicated import open_replica as open_replica
 from catalog.rpc.codec import unpacked as unpacked
 from catalog.rpc.request import Answerer as Answerer
 from catalog.rpc.request import Handler as Handler

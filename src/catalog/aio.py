@@ -15,13 +15,15 @@ from __future__ import annotations
 from collections.abc import Coroutine
 from typing import Any, Generic, TypeVar
 
-from catalog import agent, api, client, node, remote, standard
+import quorum.aio
+from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
 from catalog.features.sessions import locks
 from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
 from catalog.rpc.request import Request
 from catalog.store.query import Read
 from catalog.watch.subscriptions import Following
+from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
@@ -43,6 +45,7 @@ __all__ = [
     "connect_node",
     "open_catalog",
     "open_node",
+    "open_replica",
 ]
 
 T = TypeVar("T")
@@ -215,3 +218,4 @@ connect_node = opener(remote.connect_node, Registry, ended)
 open_node = opener(opening.open_node, RunningNode, ended)
 connect = opener(standard.connect, Catalog, ended)
 open_catalog = opener(standard.open_catalog, Agent, ended)
+open_replica = opener(replicated.open_replica, quorum.aio.Replica, make_error)

@@ -19,13 +19,15 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar
 
-from catalog import agent, api, client, node, remote, standard
+import quorum.blocking
+from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
 from catalog.features.sessions import locks
 from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
 from catalog.rpc.request import Request
 from catalog.store.query import Read
 from catalog.watch.subscriptions import Following
+from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
@@ -50,6 +52,7 @@ __all__ = [
     "fail_after",
     "open_catalog",
     "open_node",
+    "open_replica",
     "within",
 ]
 
@@ -223,3 +226,4 @@ connect_node = opener(remote.connect_node, Registry, ended)
 open_node = opener(opening.open_node, RunningNode, ended)
 connect = opener(standard.connect, Catalog, ended)
 open_catalog = opener(standard.open_catalog, Agent, ended)
+open_replica = opener(replicated.open_replica, quorum.blocking.Replica, make_error)

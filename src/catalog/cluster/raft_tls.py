@@ -8,6 +8,7 @@ from attrs import field, frozen
 import quorum
 from catalog.config.tls import SecureStream, check_names
 from catalog.errors import ProtocolError
+from quorumkit.certificates import certificate_names
 
 
 @frozen
@@ -23,7 +24,16 @@ class ServersOnly(quorum.Tls):
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
         """See `quorum.Tls.accept`."""
-        return self._checked(await super().accept(stream))
+        return self._checked(await super().accept_client(stream))
+
+    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
+        """Accept a caller of `quorum.connect` only if it has one of the roles in `clients`."""
+        secure = await super().accept_client(stream)
+        if set(self.clients).isdisjoint(certificate_names(secure)):
+            raise quorum.ProtocolError(
+                f"its certificate has none of the names {', '.join(self.clients)}"
+            )
+        return secure
 
     def _checked(self, stream: SecureStream) -> SecureStream:
         try:

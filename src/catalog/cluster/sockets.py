@@ -12,7 +12,7 @@ import quorum
 import rumor
 from catalog.cluster.raft_tls import ServersOnly
 from catalog.config.agent import Address, AgentConfig, parse_address
-from catalog.config.tls import Trust, server_role
+from catalog.config.tls import AGENT_ROLES, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.limits import WILDCARDS
 from catalog.rpc.connections import Connections, open_connections
@@ -21,6 +21,7 @@ from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Answer, Serving
 from catalog.wan.names import certified, wan_name
+from quorum.net.client_port import PREFIX as CLIENT_PREFIX
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.nursery import background_tasks
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
@@ -73,8 +74,11 @@ class SocketNetwork:
         """See `Network.open_links`."""
         config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
         listener.ready.set()
-        role = server_role(config.datacenter)
-        tls = None if trust is None else ServersOnly(trust.cert, trust.key, trust.ca, role=role)
+        tls = None
+        if trust is not None:
+            clients = tuple(role_name(one, config.datacenter) for one in ("user", *AGENT_ROLES))
+            role = server_role(config.datacenter)
+            tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
         return quorum.TcpLinks(
             config.name, cluster_id, listener=listener, config=config.raft, tls=tls
         )
@@ -92,6 +96,7 @@ async def open_network(
     name = wan_name(config.name, config.datacenter) if wan else config.name
     cluster = config.pool_wan if wan else config.cluster
     raft = () if wan else (QUORUM_MAGIC,)
+    aliases = {(CLIENT_PREFIX + magic)[: len(magic)]: magic for magic in raft}  # `quorum.connect`
     bind = parse_address(wan or config.bind)
 
     def lan_claims(_address: Address, hello: Hello) -> Sequence[str]:
@@ -106,7 +111,7 @@ async def open_network(
         return certified(hello.name)
 
     async with (
-        open_listener(bind, (MAGIC, RUMOR_MAGIC, *raft), later=raft) as listener,
+        open_listener(bind, (MAGIC, RUMOR_MAGIC, *raft), later=raft, aliases=aliases) as listener,
         open_connections(
             cluster=cluster,
             name=name,

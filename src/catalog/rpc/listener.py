@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import logging
 import socket
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -75,13 +75,18 @@ class SharedListener:
     """Accepts connections and sorts them by protocol; made by `open_listener`."""
 
     def __init__(
-        self, listener: trio.SocketListener, magics: Sequence[bytes], later: Sequence[bytes] = ()
+        self,
+        listener: trio.SocketListener,
+        magics: Sequence[bytes],
+        later: Sequence[bytes] = (),
+        aliases: Mapping[bytes, bytes] | None = None,
     ) -> None:
         self._listener = listener
         self._protocols = {magic: ProtocolListener() for magic in magics}
         for magic in magics:
             if magic not in later:
                 self._protocols[magic].ready.set()
+        self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
         self._peeking = 0
         host, port, *_ = listener.socket.getsockname()
         self.address: Address = (host, port)
@@ -145,18 +150,23 @@ async def _peek(stream: trio.SocketStream) -> bytes:
 
 @asynccontextmanager
 async def open_listener(
-    bind: Address, magics: Sequence[bytes], *, later: Sequence[bytes] = ()
+    bind: Address,
+    magics: Sequence[bytes],
+    *,
+    later: Sequence[bytes] = (),
+    aliases: Mapping[bytes, bytes] | None = None,
 ) -> AsyncIterator[SharedListener]:
     """Listen at `bind`; port 0 selects one that is free for both TCP and UDP.
 
-    Connections of the protocols in `later` wait until `ProtocolListener.ready` is set.
+    Connections of the protocols in `later` wait until `ProtocolListener.ready` is set. `aliases`
+    has other first bytes that select one of the protocols.
 
     Raises:
         StartError: the address is in use, or not one of this machine.
 
     """
     listener = await _listen(bind)
-    shared = SharedListener(listener, magics, later)
+    shared = SharedListener(listener, magics, later, aliases)
     try:
         yield shared
     finally:

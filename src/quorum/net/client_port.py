@@ -98,7 +98,7 @@ class ClientPort:
                 tune(raw)
                 await read_magic(raw, len(MAGIC))
             else:
-                stream = await self._tls.accept(raw)
+                stream = await self._tls.accept_client(raw)
                 if set(self._tls.clients).isdisjoint(certificate_names(stream)):
                     names = certificate_names(stream)
         async with keep_alive(stream) as connection:

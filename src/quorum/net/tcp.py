@@ -151,6 +151,12 @@ class TcpLinks:
             raise RuntimeError("the address is known while the server runs, and with `listen` only")
         return self._address
 
+    @property
+    def peer_addresses(self) -> dict[NodeId, str]:
+        """The known addresses (`host:port`) of other servers."""
+        peers = self._peers.items()
+        return {name: format_address(peer.address) for name, peer in peers if peer.address}
+
     def learn(self, peer: NodeId, address: str) -> None:
         """See `Link.learn`."""
         known = self._peers.setdefault(peer, Peer(peer))

@@ -85,6 +85,10 @@ class Tls:
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
         """Encrypt as the acceptor, from the magic on; the name is checked with the Hello."""
+        return await self.accept_client(stream)
+
+    async def accept_client(self, stream: trio.SocketStream) -> SecureStream:
+        """Encrypt as the acceptor of a client; a subclass may ask less of it than of a server."""
         tune(stream)
         start = await read_magic(stream, len(MAGIC))
         assert start == b"", "no byte behind the magic was read"

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import cbor2
 import trio
+from attrs import evolve
 
 from quorum.core.codec import pack_mark
 from quorum.core.messages import Index
@@ -37,14 +38,15 @@ def accept_clients(server: Server, links: TcpLinks, machine: Replicated[Any] | N
 
     `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
     """
-    links.clients.serve = Service(server, machine).serve
+    links.clients.serve = Service(server, links, machine).serve
 
 
 class Service:
     """Serves all clients of one server."""
 
-    def __init__(self, server: Server, machine: Replicated[Any] | None) -> None:
+    def __init__(self, server: Server, links: TcpLinks, machine: Replicated[Any] | None) -> None:
         self._server = server
+        self._links = links
         self._replicated = machine
         state = machine and machine.state
         self._type = getattr(state, "__orig_class__", type(state))
@@ -105,7 +107,7 @@ class Service:
         server = self._server
         match request:
             case ["hello", protocol.VERSION]:
-                return server.statistics().members.to_bytes()
+                return self._members()
             case ["hello", *_]:
                 raise ConfigError("the server has another protocol version: use the same release")
             case ["propose", bytes(envelope)]:
@@ -114,7 +116,7 @@ class Service:
                 return await self._read(query, seen, protocol.POLL_SECONDS if wait else 0.0)
             case ["status"]:
                 await server.read_barrier()
-                return server.leader, server.term, server.statistics().members.to_bytes()
+                return server.leader, server.term, self._members()
             case ["change", str(old), str(new), str(address), bool(in_doubt)]:
                 return await self._change(old, new, address, in_doubt=in_doubt)
             case ["transfer", str(to)]:
@@ -125,6 +127,13 @@ class Service:
                 return await self._read_backup(connection, index, offset)
             case _:
                 raise ProtocolError("it sent an unknown request")
+
+    def _members(self) -> bytes:
+        """Encode the members for a client, with the addresses that only the links know."""
+        members = self._server.statistics().members
+        known = self._links.peer_addresses
+        addresses = {name: known[name] for name in members.everyone if name in known}
+        return evolve(members, addresses=(addresses | dict(members.addresses)).items()).to_bytes()
 
     @property
     def _machine(self) -> Replicated[Any]:

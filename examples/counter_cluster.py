@@ -1,0 +1,14 @@
+"""A server of a cluster that forms itself: counter_cluster.py NAME HOST:PORT SEED:PORT DIR."""
+
+import sys
+
+from catalog import AgentConfig, blocking
+from quorum.batteries import Counter
+
+name, bind, seed, home = sys.argv[1:]
+config = AgentConfig(
+    name, server=True, bind=bind, data_dir=home, bootstrap_expect=3, join=[seed], retry_join=300
+)
+with blocking.open_replica(config, Counter()) as counter:
+    for total in counter.watch(Counter.get):
+        print(total, flush=True)

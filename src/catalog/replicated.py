@@ -1,0 +1,178 @@
+"""A replicated object on servers that form and repair their cluster by themselves.
+
+`quorum.open_replica` needs a fixed list of servers. Here they find each other by gossip, and the
+bootstrap and the autopilot are those of every registry (`catalog.cluster`). One port carries
+gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from random import Random
+from typing import Any, Final, TypeVar
+
+from attrs import define, evolve, frozen
+
+import quorum
+import rumor
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.data_directory import open_data_directory
+from catalog.cluster.key_rotation import change_keys
+from catalog.cluster.membership import Membership, open_membership
+from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport
+from catalog.cluster.sockets import open_network
+from catalog.config.agent import AgentConfig
+from catalog.config.open_ports import agent_warnings
+from catalog.errors import ConfigError
+from catalog.rpc.dispatch import Dispatcher
+from catalog.rpc.forward import ServerRoute
+from catalog.rpc.network import Network
+from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
+from quorumkit.nursery import background_tasks
+
+log = logging.getLogger("catalog")
+
+S = TypeVar("S")
+
+FEATURES: Final = {"replicated-object": 1}
+"""What these servers publish, so that they admit no server of a registry."""
+
+
+@asynccontextmanager
+async def open_replica(
+    config: AgentConfig, state: S, *, discover: rumor.Discovery | None = None, **options: Any
+) -> AsyncIterator[quorum.Replica[S]]:
+    """Run a server with a replicated object for as long as the `async with` block.
+
+    The block begins when the server belongs to a cluster: once `config.bootstrap_expect` servers
+    have found each other, or an existing cluster has admitted it. Until then the log says what it
+    waits for. A new server becomes a voter by itself, and a dead one is removed when enough others
+    vote.
+
+    Args:
+        config: the settings of a server (`server=True`), without access control or `bind_wan`.
+        state: a new object whose class marks its commands with `quorum.command`.
+        discover: an async function that returns more addresses to join.
+        options: `check` and `timeout`; see `quorum.open_replica`.
+
+    Raises:
+        ConfigError: the settings ask for something that a replicated object does not have.
+        StartError: the port is in use, the directory belongs to another server, or no address in
+            `config.join` answers.
+        AgentFailed: an older server has the same name; the block was cancelled.
+        quorum.QuorumError: the Raft server has failed; see `quorum.open_server`.
+
+    """
+    _check(config)
+    for warning in agent_warnings(config):
+        log.warning("%s", warning)
+    random = Random()
+    async with (
+        open_data_directory(config) as home,
+        open_network(config, config.trust()) as network,
+        open_membership(config, network, home, features=FEATURES, random=random) as membership,
+        background_tasks() as nursery,
+    ):
+        await membership.join(discover)
+        requests = Requests(membership)
+        nursery.start_soon(requests.serve, network, random)
+        raft = await membership.bootstrap(requests.report_waiting)
+        async with (
+            quorum.open_replica(
+                config.name,
+                state,
+                storage=raft.storage,
+                links=raft.links,
+                config=config.raft,
+                **options,
+            ) as replica,
+            background_tasks() as tasks,
+        ):
+            autopilot = Autopilot(
+                replica.server,
+                membership.agents,
+                raft.state,
+                config=lambda: config.autopilot,
+                required=lambda: FEATURES,
+            )
+            tasks.start_soon(autopilot.run)
+            requests.report_running(Running(replica.server, autopilot, handlers_of(autopilot)))
+            yield replica
+
+
+def _check(config: AgentConfig) -> None:
+    if not config.server:
+        raise ConfigError(
+            "a replica is a server: set server=True. Other processes use it by quorum.connect"
+        )
+    if config.acl.enabled or config.bind_wan is not None:
+        raise ConfigError(
+            "a replicated object has neither access control nor other data centres: remove acl "
+            "and bind_wan, or build a registry with open_node"
+        )
+
+
+@frozen
+class Running:
+    """The Raft server and its autopilot; see `catalog.rpc.forward.LocalServer`."""
+
+    server: quorum.Server
+    _autopilot: Autopilot
+    handlers: Handlers
+
+    def outage(self) -> str:
+        """Describe why there is no leader."""
+        return self._autopilot.outage()
+
+
+@define(eq=False)
+class Requests:
+    """Answers the requests of joining servers and of operators."""
+
+    _membership: Membership
+    _state: Running | str = "the servers have not found each other yet"
+
+    def report_waiting(self, reason: str) -> None:
+        """Note why the server does not take part in Raft yet."""
+        self._state = reason
+
+    def report_running(self, running: Running) -> None:
+        """Note that the server takes part in Raft."""
+        self._state = running
+
+    async def serve(self, network: Network, random: Random) -> None:
+        """Answer requests until cancelled."""
+        config, agents = self._membership.config, self._membership.agents
+        servers = ServerRoute(
+            network.connections,
+            lambda: agents.servers,
+            local=lambda: self._state,
+            bootstrapped=lambda: agents.bootstrapped,
+            hold=config.hold,
+            random=random,
+        )
+        handlers = handlers_of(self._membership, self)
+        dispatcher = Dispatcher(config.datacenter, handlers, servers=servers, wan=NoDatacenters())
+        await network.serve(dispatcher.answer, [*handlers, *answered_by(Autopilot)])
+
+    @answers(Info)
+    async def _info(self, _request: Info) -> AgentInfo:
+        if isinstance(self._state, str):
+            return evolve(self._membership.describe(None), state=self._state)
+        return evolve(self._membership.describe(self._state.server), state="running")
+
+    @answers(ChangeKeyring)
+    async def _change_keys(self, request: ChangeKeyring) -> KeysReport:
+        if request.wan:
+            await NoDatacenters().ask(request)
+        return await change_keys(self._membership.gossip, request)
+
+
+class NoDatacenters:
+    """The route to other data centres, which a replicated object does not have."""
+
+    async def ask(self, request: Request[Any], *, no_forward: bool = False) -> Any:  # noqa: ARG002
+        """Raise `ValueError`."""
+        raise ValueError("a replicated object has no other data centres; nothing was done")

@@ -1,0 +1,172 @@
+"""A replicated object on servers that form and repair their cluster by themselves."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import trustme
+from attrs import define, field
+
+import catalog
+import quorum
+import quorum.blocking
+import rumor
+from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
+from catalog.cluster.operator import Health, Peers
+from catalog.cluster.requests import ChangeKeyring
+from catalog.config.autopilot import AutopilotConfig
+from quorum.batteries import Counter
+
+EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
+FAST: dict[str, Any] = {
+    "server": True,
+    "retry_join": 30,
+    "gossip": rumor.Config.local(),
+    "autopilot": AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0),
+}
+
+
+def free_address() -> str:
+    """Return an address whose port is free now."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+@define
+class Servers:
+    """Replicas of a counter by name, which join those that were started before them."""
+
+    nursery: trio.Nursery
+    addresses: dict[str, str] = field(factory=dict)
+    scopes: dict[str, trio.CancelScope] = field(factory=dict)
+    replicas: dict[str, quorum.Replica[Counter]] = field(factory=dict)
+
+    def start(self, name: str, **settings: Any) -> None:
+        """Start a server in the background."""
+        self.addresses[name], self.scopes[name] = free_address(), trio.CancelScope()
+        seeds = list(self.addresses.values())
+        config = AgentConfig(name, bind=self.addresses[name], join=seeds, **FAST, **settings)
+        self.nursery.start_soon(self._run, config)
+
+    async def _run(self, config: AgentConfig) -> None:
+        with self.scopes[config.name]:
+            async with catalog.open_replica(config, Counter()) as self.replicas[config.name]:
+                await trio.sleep_forever()
+
+
+async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eventually):
+    """A client that was given only the dead server's address goes on, and nothing is lost."""
+    servers = Servers(nursery)
+    for name in "abc":
+        servers.start(name, bootstrap_expect=3)
+
+    async with quorum.connect([servers.addresses["a"]], timeout=40) as client:
+        assert 40 == await client.do(Counter.add, 40)
+        servers.scopes["a"].cancel()
+        servers.start("d")
+
+        async def is_replaced() -> bool:
+            return ("b", "c", "d") == (await client.status()).members.voters
+
+        await eventually(is_replaced)
+        assert 42 == await client.do(Counter.add, 2)
+    assert 42 == await servers.replicas["d"].read(Counter.get)
+    async with catalog.connect(servers.addresses["d"]) as operator:
+        assert ["b", "c", "d"] == [one.name for one in (await operator.ask(Peers())).peers]
+        assert 3 == len((await operator.ask(Health())).servers)
+        assert 4 == len(await operator.members())
+        assert "running" == (await operator.info())["state"]
+
+
+async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path):
+    """The name of a member is not enough."""
+    authority, ca = trustme.CA(), tmp_path / "ca.pem"
+    authority.cert_pem.write_to_path(ca)
+
+    def issue(*names: str) -> Path:
+        path = tmp_path / "-".join(names)
+        authority.issue_cert(*names).private_key_and_cert_chain_pem.write_to_path(path)
+        return path
+
+    servers, key = Servers(nursery), base64.b64encode(bytes(32)).decode()
+    for name in "ab":
+        own = issue(name, "server.dc1.catalog")
+        servers.start(name, bootstrap_expect=2, tls_ca=ca, tls_cert=own, tls_key=own, encrypt=key)
+    seeds = [f"server.dc1.catalog={servers.addresses['a']}"]
+    user, stranger = issue("user.dc1.catalog"), issue("b", "server.dc2.catalog")
+
+    async with quorum.connect(seeds, tls=quorum.Tls(user, user, ca), timeout=40) as client:
+        assert 1 == await client.do(Counter.add, 1)
+    async with catalog.connect(servers.addresses["a"], trust=Trust(ca, user, user)) as operator:
+        assert 2 == (await operator.ask(ChangeKeyring())).members
+    for tls in (quorum.Tls(stranger, stranger, ca), None):
+        async with quorum.connect(seeds, tls=tls, timeout=0.5) as client:
+            with pytest.raises(quorum.Unavailable):
+                await client.read(Counter.get)
+
+
+async def test_a_server_of_a_registry_is_not_admitted(nursery, agents, eventually):
+    """It says which feature it lacks."""
+    servers = Servers(nursery)
+    servers.start("a", bootstrap_expect=1)
+    async with quorum.connect([servers.addresses["a"]], timeout=40) as client:
+        await client.do(Counter.add, 1)
+        other = await agents.start_server("s2", join=[servers.addresses["a"]])
+
+        async def is_refused() -> bool:
+            return "s2 lacks the feature 'replicated-object'" in (await other.info())["state"]
+
+        await eventually(is_refused)
+        assert ("a",) == (await client.status()).members.everyone
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"server": True, "bootstrap_expect": 1, "acl": AccessConfig(enabled=True)},
+        {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"},
+    ],
+)
+async def test_settings_that_would_have_no_effect_are_refused(settings):
+    """Above all, access control is not ignored."""
+    with pytest.raises(ConfigError):
+        async with catalog.open_replica(AgentConfig("a", **settings), Counter()):
+            pass
+
+
+def test_asyncio_keeps_the_object_across_a_restart(tmp_path):
+    """The second start reads the directory."""
+    config = AgentConfig("a", bind="127.0.0.1:0", bootstrap_expect=1, data_dir=tmp_path, **FAST)
+
+    async def add() -> int:
+        async with aio.open_replica(config, Counter()) as counter:
+            return await counter.do(Counter.add, 21)
+
+    assert [21, 42] == [asyncio.run(add()), asyncio.run(add())]
+
+
+def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
+    """They find each other by a host name, and each sees what a client has written."""
+    assert len(EXAMPLE.read_text().splitlines()) <= 15
+    addresses = {name: free_address() for name in "abc"}
+    seed = addresses["a"].replace("127.0.0.1", "localhost")
+    with ExitStack() as stack:
+        outputs = []
+        for name, address in addresses.items():
+            line = [sys.executable, EXAMPLE, name, address, seed, tmp_path / name]
+            server = stack.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE, text=True))
+            stack.callback(server.kill)
+            outputs.append(server.stdout)
+        with quorum.blocking.connect([seed], timeout=50) as client:
+            client.do(Counter.add, 42)
+        assert all("42\n" in output for output in outputs)
