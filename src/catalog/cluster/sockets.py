@@ -19,7 +19,7 @@ from catalog.rpc.connections import Connections, open_connections
 from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.request import Request
-from catalog.rpc.serving import Answer, Serving
+from catalog.rpc.serving import Dispatch, Serving
 from catalog.wan.names import certified, wan_name
 from quorum.net.client_port import PREFIX as CLIENT_PREFIX
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
@@ -83,7 +83,7 @@ class SocketNetwork:
             config.name, cluster_id, listener=listener, config=config.raft, tls=tls
         )
 
-    async def serve(self, answer: Answer, kinds: Iterable[type[Request[Any]]]) -> None:
+    async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
         """See `Network.serve`."""
         await self.serving.run(self.listener.protocol(MAGIC), answer, kinds)
 

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 import rumor
 from catalog.rpc.connections import Connections
 from catalog.rpc.request import Request
-from catalog.rpc.serving import Answer
+from catalog.rpc.serving import Dispatch
 from quorum.net.link import Link
 
 
@@ -34,5 +34,5 @@ class Network(Protocol):
     def open_links(self, cluster_id: str) -> Link:
         """Return the links of the Raft server to the others of its cluster."""
 
-    async def serve(self, answer: Answer, kinds: Iterable[type[Request[Any]]]) -> None:
+    async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
         """Answer other agents' requests of these types until cancelled."""

@@ -67,7 +67,7 @@ HELLO_BYTES_MAX = 1024
 """Size of the handshake of a caller that should use TLS and does not."""
 
 
-class Answer(Protocol):
+class Dispatch(Protocol):
     """A function that answers the requests of others."""
 
     async def __call__(self, request: Request[Any], /, *, no_forward: bool) -> Any:
@@ -110,13 +110,13 @@ class Serving:
     async def run(
         self,
         listener: trio.abc.Listener[trio.SocketStream],
-        answer: Answer,
+        answer: Dispatch,
         kinds: Iterable[type[Request[Any]]],
     ) -> None:
         """Accept connections, and answer their requests of these types, until cancelled."""
         await trio.serve_listeners(partial(self.serve, answer, Decoder(kinds)), [listener])
 
-    async def serve(self, answer: Answer, decoder: Decoder, stream: trio.SocketStream) -> None:
+    async def serve(self, answer: Dispatch, decoder: Decoder, stream: trio.SocketStream) -> None:
         """Serve one connection until it ends."""
         host = _host_of(stream)
         refusal = self._refusal(host)
@@ -213,7 +213,7 @@ class Serving:
 
 
 def _answer_by_role(
-    answer: Answer, stream: Stream, request: Request[Any], *, no_forward: bool
+    answer: Dispatch, stream: Stream, request: Request[Any], *, no_forward: bool
 ) -> Any:
     """Check `Request.FROM_SERVERS`, and answer."""
     if request.FROM_SERVERS:
@@ -228,7 +228,7 @@ class Calls:
         self,
         channel: Channel,
         decoder: Decoder,
-        answer: Answer,
+        answer: Dispatch,
         nursery: trio.Nursery,
         *,
         waiting: trio.CapacityLimiter,

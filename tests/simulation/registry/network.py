@@ -26,7 +26,7 @@ from catalog.rpc import connections
 from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
 from catalog.rpc.request import Push, Request, Streaming
-from catalog.rpc.serving import Answer
+from catalog.rpc.serving import Dispatch
 from catalog.unchecked import replaced
 from quorum.core.effects import Send
 from quorum.core.events import Received
@@ -50,7 +50,7 @@ class Machine(Protocol):
     process: Process | None
     receiver: Receiver | None
     """Its Raft server, while that runs."""
-    handlers: dict[Address, Answer]
+    handlers: dict[Address, Dispatch]
     """The functions that answer requests, by address, while the process runs."""
     ports: dict[Address, Any]
     """The ports for gossip, by address, while the process runs."""

@@ -28,7 +28,7 @@ from catalog.config.agent import Address, AgentConfig
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
 from catalog.rpc.request import Request
-from catalog.rpc.serving import Answer
+from catalog.rpc.serving import Dispatch
 from catalog.state.registry import Registry
 from catalog.state.tables import Tables
 from catalog.store.replica import Replica
@@ -167,7 +167,7 @@ class Sockets:
         """See `Network.open_links`."""
         return Link(self._site.network, self._site)
 
-    async def serve(self, answer: Answer, _kinds: object) -> None:
+    async def serve(self, answer: Dispatch, _kinds: object) -> None:
         """See `Network.serve`."""
         self._site.handlers[self._port.address] = answer
         await trio.sleep_forever()
@@ -185,7 +185,7 @@ class Site:
     process: Process | None = None
     agent: Agent | None = None
     receiver: Receiver | None = None
-    handlers: dict[Address, Answer] = field(factory=dict)
+    handlers: dict[Address, Dispatch] = field(factory=dict)
     ports: dict[Address, Port] = field(factory=dict)
     frozen_until: float = 0.0
     """In the world's time."""

@@ -30,7 +30,7 @@ from catalog.errors import (
 from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
-from catalog.features.local.persistence import Record
+from catalog.features.local.persistence import RegistrationFiles
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.local.requests import (
     Deregister,
@@ -89,14 +89,14 @@ class AntiEntropy:
         *,
         interval: float,
         random: Random,
-        record: Record | None = None,
+        files: RegistrationFiles | None = None,
         agents: Callable[[], int] = lambda: 1,
         publisher: Callable[[LocalState], Publisher] | None = None,
     ) -> None:
         self.local = LocalState(node)
         self._ask = ask
         self._pace = SyncInterval(interval, random)
-        self._disk = Saver(self.local, record)
+        self._disk = Saver(self.local, files)
         self._agents = agents
         """Returns the number of agents in the cluster."""
         self._started = self._compare_at = trio.current_time()
@@ -119,9 +119,9 @@ class AntiEntropy:
         self._service_wakeups: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         self._checks_wakeup = trio.Event()
-        self._returning = () if record is None else record.kept.others
-        if record is not None:
-            self.local.restore(record.kept, record.load_results(), now=self._compare_at)
+        self._returning = () if files is None else files.saved.others
+        if files is not None:
+            self.local.restore(files.saved, files.load_results(), now=self._compare_at)
         self._publisher = None if publisher is None else publisher(self.local)
 
     # Requests. Those that change something return the index at which the catalog has the change.
@@ -318,7 +318,7 @@ class AntiEntropy:
 
     async def clear(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""
-        self._disk.record = None
+        self._disk.files = None
         for service_id in self.local.services:
             self.local.deregister(service_id)
         await self.flush()
@@ -450,7 +450,7 @@ class AntiEntropy:
         """
         if trio.current_time() >= self._started + RETURN_SECONDS:
             return False
-        return self._disk.record is None or service_id in self._returning
+        return self._disk.files is None or service_id in self._returning
 
     async def _submit(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
         """Write commands; return the errors by registration."""

@@ -46,7 +46,7 @@ RESULT_SECONDS: Final = 60.0
 
 
 @frozen
-class KeptCheck:
+class SavedCheck:
     """A check that was registered separately."""
 
     check: Check
@@ -55,12 +55,12 @@ class KeptCheck:
 
 
 @frozen
-class Kept:
+class SavedRegistrations:
     """The registrations that survive a restart."""
 
     node: str
     services: tuple[Service, ...] = ()
-    checks: tuple[KeptCheck, ...] = ()
+    checks: tuple[SavedCheck, ...] = ()
     maintenance: Mapping[str, str] = field(factory=dict, hash=False)
     """Reasons by service ID; the node has the empty ID."""
     owners: Mapping[str, str] = field(factory=dict, hash=False)
@@ -92,16 +92,16 @@ class Results:
     """The results by check ID."""
 
 
-class Record:
+class RegistrationFiles:
     """The files of one agent."""
 
-    def __init__(self, directory: Path, kept: Kept) -> None:
-        self.kept = kept
+    def __init__(self, directory: Path, saved: SavedRegistrations) -> None:
+        self.saved = saved
         """The content of the registrations file."""
         self.path = directory / REGISTRATIONS
         self._results = directory / RESULTS
 
-    def save(self, kept: Kept) -> None:
+    def save(self, saved: SavedRegistrations) -> None:
         """Replace the registrations; return when they are on the disk.
 
         Raises:
@@ -109,12 +109,12 @@ class Record:
             ProtocolError: the registrations are too large for one file, which is unchanged.
 
         """
-        if kept == self.kept:
+        if saved == self.saved:
             return
-        body = _sealed(dumps(kept, Kept))
+        body = _sealed(dumps(saved, SavedRegistrations))
         self.path.parent.mkdir(parents=True, exist_ok=True)
         write_durably(self.path, body, mode=0o600)
-        self.kept = kept
+        self.saved = saved
 
     def save_results(self, results: Mapping[str, CheckResult] | None) -> None:
         """Replace the results of checks, without a sync; `None`: they are the same as before.
@@ -149,7 +149,7 @@ class Record:
         }
 
 
-def open_record(config: AgentConfig) -> Record | None:
+def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
     """Return an agent's files; `None` if it has no data directory.
 
     Raises:
@@ -163,13 +163,14 @@ def open_record(config: AgentConfig) -> Record | None:
         "another version may have written it, and nothing was registered: restore the file, or "
         "delete it and register this node's services again"
     )
-    kept = read_saved(path, lambda data: _unsealed(data, Kept), remedy) or Kept(config.name)
-    if kept.node != config.name:
+    found = read_saved(path, lambda data: _unsealed(data, SavedRegistrations), remedy)
+    saved = found or SavedRegistrations(config.name)
+    if saved.node != config.name:
         raise StartError(
-            f"{path} belongs to agent {kept.node!r}, not to {config.name!r}: give each "
+            f"{path} belongs to agent {saved.node!r}, not to {config.name!r}: give each "
             f"agent its own data_dir"
         )
-    return Record(config.data_dir, kept)
+    return RegistrationFiles(config.data_dir, saved)
 
 
 def _sealed(body: bytes) -> bytes:

@@ -17,7 +17,7 @@ from catalog.cluster.requests import AgentDetails, AgentInfo, Info, InspectAgent
 from catalog.features.local.anti_entropy import AntiEntropy, Publisher
 from catalog.features.local.cached import LookupCache
 from catalog.features.local.checks import CheckRunner
-from catalog.features.local.persistence import open_record
+from catalog.features.local.persistence import open_registration_files
 from catalog.features.local.registrations import NODE, LocalState
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
@@ -45,7 +45,7 @@ class Registrar(Part):
             node.ask_as_agent,
             interval=config.sync_interval,
             random=node.random,
-            record=open_record(config),
+            files=open_registration_files(config),
             agents=lambda: sum(one.alive for one in node.agents.known.values()),
             publisher=None if publishing is None else publishing.publisher_for,
         )

@@ -19,7 +19,7 @@ from catalog.cluster.requests import Role
 from catalog.errors import NotRegistered
 from catalog.features.local.deadlines import Deadlines
 from catalog.features.local.health import CheckRun
-from catalog.features.local.persistence import CheckResult, Kept, KeptCheck
+from catalog.features.local.persistence import CheckResult, SavedCheck, SavedRegistrations
 from catalog.features.local.requests import LocalCheck
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
@@ -163,7 +163,7 @@ class LocalState:
         Args:
             service: the service.
             now: the time in seconds.
-            keep: true to include it in `kept`.
+            keep: true to include it in `saved`.
             owner: see `Register.owner`.
             token: see `Registration.token`.
 
@@ -312,35 +312,37 @@ class LocalState:
 
     # Persistence.
 
-    def kept(self) -> Kept:
+    def saved(self) -> SavedRegistrations:
         """Return the registrations that the agent restores after a restart."""
-        kept = {key: one for key, one in sorted(self.registrations.items()) if one.keep}
+        saved = {key: one for key, one in sorted(self.registrations.items()) if one.keep}
         maintenance = {key: one.maintenance for key, one in self.registrations.items()}
-        return Kept(
+        return SavedRegistrations(
             self.node.name,
-            tuple(one.service for one in kept.values() if one.service),
+            tuple(one.service for one in saved.values() if one.service),
             tuple(
-                KeptCheck(one.runs[check_id].check, key)
-                for key, one in kept.items()
+                SavedCheck(one.runs[check_id].check, key)
+                for key, one in saved.items()
                 for check_id in sorted(one.separate)
             ),
             self._maintained | {key: state.notes for key, state in maintenance.items() if state},
-            {key: one.owner for key, one in kept.items() if one.owner},
-            tuple(sorted(self.registrations.keys() - kept.keys())),
-            {key: one.token for key, one in kept.items() if one.token},
+            {key: one.owner for key, one in saved.items() if one.owner},
+            tuple(sorted(self.registrations.keys() - saved.keys())),
+            {key: one.token for key, one in saved.items() if one.token},
         )
 
-    def restore(self, kept: Kept, results: Mapping[str, CheckResult], *, now: float) -> None:
+    def restore(
+        self, saved: SavedRegistrations, results: Mapping[str, CheckResult], *, now: float
+    ) -> None:
         """Register again everything that was kept, with the last results of checks.
 
         Call `forget_results` later: the results are also for services that others register again.
         """
-        self._results, self._maintained = results, dict(kept.maintenance)
-        for service in kept.services:
+        self._results, self._maintained = results, dict(saved.maintenance)
+        for service in saved.services:
             with _logged_errors(service.id):
-                owner, token = (one.get(service.id, "") for one in (kept.owners, kept.tokens))
+                owner, token = (one.get(service.id, "") for one in (saved.owners, saved.tokens))
                 self.register(service, now=now, owner=owner, token=token)
-        for one in kept.checks:
+        for one in saved.checks:
             with _logged_errors(one.check.id):
                 self.register_check(one.check, one.service_id, now=now)
         if NODE in self._maintained:

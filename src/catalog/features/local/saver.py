@@ -5,16 +5,16 @@ from __future__ import annotations
 import trio
 
 from catalog.errors import CatalogError, ProtocolError
-from catalog.features.local.persistence import SAVE_SECONDS, Record
+from catalog.features.local.persistence import SAVE_SECONDS, RegistrationFiles
 from catalog.features.local.registrations import LocalState
 
 
 class Saver:
     """Saves one `LocalState`; without a `record` it does nothing."""
 
-    def __init__(self, local: LocalState, record: Record | None) -> None:
+    def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
         self.local = local
-        self.record = record
+        self.files = files
         self.version = self._saved = 0
         """The versions of the registrations in memory and on disk."""
         self._saving = trio.Lock()
@@ -26,18 +26,18 @@ class Saver:
             CatalogError: they cannot be written; they are written with the next change.
 
         """
-        record, wanted = self.record, self.version
-        if record is None:
+        files, wanted = self.files, self.version
+        if files is None:
             return
         async with self._saving:
             if self._saved >= wanted:
                 return
-            version, kept = self.version, self.local.kept()
+            version, saved = self.version, self.local.saved()
             try:
-                await trio.to_thread.run_sync(record.save, kept)
+                await trio.to_thread.run_sync(files.save, saved)
             except (OSError, ProtocolError) as error:
                 raise CatalogError(
-                    f"{record.path} cannot be written: {error}. The change is in effect until this "
+                    f"{files.path} cannot be written: {error}. The change is in effect until this "
                     f"agent stops, and lost after its next start: correct the cause, and repeat "
                     f"the request"
                 ) from error
@@ -45,13 +45,13 @@ class Saver:
 
     async def run(self) -> None:
         """Save the results of checks until cancelled, and once more at the end."""
-        local, record = self.local, self.record
+        local, files = self.local, self.files
         try:
-            while record is not None:
+            while files is not None:
                 await trio.sleep(SAVE_SECONDS)
                 results = local.results(now=trio.current_time()) if local.reported else None
                 local.reported = False
-                await trio.to_thread.run_sync(record.save_results, results)
+                await trio.to_thread.run_sync(files.save_results, results)
         finally:
-            if self.record is not None:
-                self.record.save_results(self.local.results(now=trio.current_time()))
+            if self.files is not None:
+                self.files.save_results(self.local.results(now=trio.current_time()))

@@ -13,7 +13,7 @@ from attrs import evolve
 from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError, Indeterminate, NoLeader, NotRegistered, ProtocolError
 from catalog.features.local.anti_entropy import AntiEntropy
-from catalog.features.local.persistence import open_record
+from catalog.features.local.persistence import open_registration_files
 from catalog.features.local.requests import (
     Deregister,
     Drain,
@@ -248,8 +248,8 @@ async def test_registrations_survive_their_agent(catalog, nursery, tmp_path, aut
     """External registrations return with checks, draining and maintenance; removed ones do not."""
 
     def start() -> AntiEntropy:
-        record = open_record(AgentConfig("n", data_dir=tmp_path))
-        return AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+        files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
+        return AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
 
     anti_entropy = start()
     await anti_entropy.register(Register(Service("web", checks=[TtlCheck(5)])))
@@ -278,16 +278,16 @@ async def test_a_crash_between_disk_and_catalog_leaves_no_zombie(
     catalog, nursery, tmp_path, autojump_clock
 ):
     """A service that was deregistered while no server answered does not come back."""
-    record = open_record(AgentConfig("n", data_dir=tmp_path))
-    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
+    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
     await anti_entropy.register(Register(Service("web")))
     catalog.down = True
     with pytest.raises(NoLeader):
         await anti_entropy.deregister(Deregister("web"))
     catalog.down = False
 
-    record = open_record(AgentConfig("n", data_dir=tmp_path))
-    again = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
+    again = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
     assert {"web": Status.PASSING} == catalog.statuses()
     nursery.start_soon(again.run)
     await trio.sleep(1)
@@ -296,21 +296,21 @@ async def test_a_crash_between_disk_and_catalog_leaves_no_zombie(
 
 async def test_an_agent_that_left_comes_back_with_its_services(catalog, tmp_path, autojump_clock):
     """They leave the catalog, and stay on the disk."""
-    record = open_record(AgentConfig("n", data_dir=tmp_path))
-    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
+    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
     await anti_entropy.register(Register(Service("web")))
     await anti_entropy.clear()
     assert {} == catalog.statuses()
 
-    record = open_record(AgentConfig("n", data_dir=tmp_path))
-    assert [Service("web")] == list(record.kept.services)
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
+    assert [Service("web")] == list(files.saved.services)
 
 
 async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_clock):
     """The service is there until the agent stops, and the error says so."""
-    record = open_record(AgentConfig("n", data_dir=tmp_path / "d"))
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path / "d"))
     (tmp_path / "d").write_text("a file where the directory should be")
-    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
     with pytest.raises(CatalogError, match="cannot be written"):
         await anti_entropy.register(Register(Service("web")))
 
@@ -318,7 +318,8 @@ async def test_a_full_disk_fails_the_registration(catalog, tmp_path, autojump_cl
     (tmp_path / "d").unlink()
     await anti_entropy.register(Register(Service("db")))
     assert ["db", "web"] == [
-        one.id for one in open_record(AgentConfig("n", data_dir=tmp_path / "d")).kept.services
+        one.id
+        for one in open_registration_files(AgentConfig("n", data_dir=tmp_path / "d")).saved.services
     ]
 
 
@@ -326,23 +327,23 @@ async def test_a_burst_of_registrations_shares_files(
     catalog, tmp_path, autojump_clock, monkeypatch
 ):
     """Registrations that arrive while the file is written share the next write."""
-    record = open_record(AgentConfig("n", data_dir=tmp_path))
+    files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
     files = 0
-    save = record.save
+    save = files.save
 
-    def counting(kept) -> None:
+    def counting(saved) -> None:
         nonlocal files
         files += 1
-        save(kept)
+        save(saved)
 
-    monkeypatch.setattr(record, "save", counting)
-    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    monkeypatch.setattr(files, "save", counting)
+    anti_entropy = AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
     async with trio.open_nursery() as nursery:
         for number in range(200):
             nursery.start_soon(anti_entropy.register, Register(Service("web", f"web-{number}")))
 
     assert files <= 3
-    assert 200 == len(open_record(AgentConfig("n", data_dir=tmp_path)).kept.services)
+    assert 200 == len(open_registration_files(AgentConfig("n", data_dir=tmp_path)).saved.services)
 
 
 class KnownAgents:
@@ -400,8 +401,8 @@ async def test_the_index_is_one_at_which_the_catalog_has_it(catalog, nursery, au
 
 def agent_on(catalog, directory) -> AntiEntropy:
     """Return the registrations of an agent with a data directory."""
-    record = open_record(AgentConfig("n", data_dir=directory))
-    return AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), record=record)
+    files = open_registration_files(AgentConfig("n", data_dir=directory))
+    return AntiEntropy(NODE, catalog, interval=60.0, random=Random(1), files=files)
 
 
 async def run_for(anti_entropy: AntiEntropy, seconds: float) -> None:

@@ -6,17 +6,21 @@ import pytest
 
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
-from catalog.features.local.persistence import Kept, KeptCheck, open_record
+from catalog.features.local.persistence import (
+    SavedCheck,
+    SavedRegistrations,
+    open_registration_files,
+)
 from catalog.features.services.checks import AliasCheck, HttpCheck, ScriptCheck, TtlCheck
 from catalog.features.services.values import Service, Weights
 
-KEPT = Kept(
+SAVED = SavedRegistrations(
     "n",
     (Service("web", port=80, tags=["a"], weights=Weights(3, 1), checks=[TtlCheck(5)]),),
     (
-        KeptCheck(HttpCheck("http://h/", id="c", headers={"X": "y"}), "web"),
-        KeptCheck(ScriptCheck(("/bin/true",), id="s"), ""),
-        KeptCheck(AliasCheck("web", id="a"), ""),
+        SavedCheck(HttpCheck("http://h/", id="c", headers={"X": "y"}), "web"),
+        SavedCheck(ScriptCheck(("/bin/true",), id="s"), ""),
+        SavedCheck(AliasCheck("web", id="a"), ""),
     ),
     {"": "moving house"},
 )
@@ -30,42 +34,42 @@ def config(tmp_path) -> AgentConfig:
 
 def test_saved_registrations_are_loaded(config):
     """A new agent has none, and an agent without a directory has no file."""
-    record = open_record(config)
-    assert Kept("n") == record.kept
-    record.save(KEPT)
+    files = open_registration_files(config)
+    assert SavedRegistrations("n") == files.saved
+    files.save(SAVED)
 
-    assert KEPT == open_record(config).kept
-    assert open_record(AgentConfig("n")) is None
+    assert SAVED == open_registration_files(config).saved
+    assert open_registration_files(AgentConfig("n")) is None
 
 
 def test_saving_the_same_again_writes_nothing(config):
     """A sync costs milliseconds."""
-    record = open_record(config)
-    record.save(KEPT)
-    record.path.unlink()
-    record.save(KEPT)
+    files = open_registration_files(config)
+    files.save(SAVED)
+    files.path.unlink()
+    files.save(SAVED)
 
-    assert not record.path.exists()
+    assert not files.path.exists()
 
 
 def test_a_damaged_file_is_refused_wherever_it_is_damaged(config):
     """The error names the file and the remedy, and no part of the file is used."""
-    record = open_record(config)
-    record.save(KEPT)
-    good = record.path.read_bytes()
+    files = open_registration_files(config)
+    files.save(SAVED)
+    good = files.path.read_bytes()
     for damaged in (
         b"",
         good[:-1],
         good + b"x",
         *(good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :] for at in range(0, len(good), 7)),
     ):
-        record.path.write_bytes(damaged)
+        files.path.write_bytes(damaged)
         with pytest.raises(StartError, match="registrations is damaged"):
-            open_record(config)
+            open_registration_files(config)
 
 
 def test_a_file_of_another_agent_is_refused(config):
     """Two agents in one directory would forget each other's services."""
-    open_record(config).save(KEPT)
+    open_registration_files(config).save(SAVED)
     with pytest.raises(StartError, match="belongs to agent 'n'"):
-        open_record(AgentConfig("m", data_dir=config.data_dir))
+        open_registration_files(AgentConfig("m", data_dir=config.data_dir))

@@ -87,4 +87,4 @@ async def test_a_token_does_not_make_the_agent_keep_its_own_services(agents):
     agent = await agents.start_server("s", bootstrap_expect=1)
     await agent.with_token("secret").register(Service("web"))
 
-    assert () == agent.node.part(Registrar).local.kept().services
+    assert () == agent.node.part(Registrar).local.saved().services
