@@ -328,12 +328,12 @@ async def test_a_burst_of_registrations_shares_files(
 ):
     """Registrations that arrive while the file is written share the next write."""
     files = open_registration_files(AgentConfig("n", data_dir=tmp_path))
-    files = 0
+    writes = 0
     save = files.save
 
     def counting(saved) -> None:
-        nonlocal files
-        files += 1
+        nonlocal writes
+        writes += 1
         save(saved)
 
     monkeypatch.setattr(files, "save", counting)
@@ -342,7 +342,7 @@ async def test_a_burst_of_registrations_shares_files(
         for number in range(200):
             nursery.start_soon(anti_entropy.register, Register(Service("web", f"web-{number}")))
 
-    assert files <= 3
+    assert writes <= 3
     assert 200 == len(open_registration_files(AgentConfig("n", data_dir=tmp_path)).saved.services)
 
 
