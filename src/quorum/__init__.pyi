@@ -22,6 +22,7 @@ from quorum.errors import ClusterRecovered as ClusterRecovered
 from quorum.errors import CommandFailed as CommandFailed
 from quorum.errors import ConfigError as ConfigError
 from quorum.errors import CorruptJournal as CorruptJournal
+from quorum.errors import DiskStalled as DiskStalled
 from quorum.errors import Indeterminate as Indeterminate
 from quorum.errors import MachineFailed as MachineFailed
 from quorum.errors import MachineTooOld as MachineTooOld
@@ -53,6 +54,7 @@ from quorum.machine.state_machine import SnapshotData as SnapshotData
 from quorum.machine.state_machine import StateMachine as StateMachine
 from quorum.machine.state_machine import Versioned as Versioned
 from quorum.machine.state_machine import WithoutResult as WithoutResult
+from quorum.net.link import FindsCluster as FindsCluster
 from quorum.net.link import Link as Link
 from quorum.net.link import Receiver as Receiver
 from quorum.net.memory import MemoryNetwork as MemoryNetwork

@@ -42,8 +42,9 @@ class Config:
         forward: a follower forwards commands to the leader instead of refusing them with
             `NotLeader`. This is simpler for callers, but a lost message makes the outcome of their
             commands `Indeterminate`. `open_replica` always enables it.
-        disk_grace: time that a write may take before a leader steps down, so that a stalled disk
-            does not stop the cluster. Choose it above the longest `fsync` that you accept.
+        disk_grace: time that a write may take before its server steps down, refuses requests and is
+            not ready, so that a stalled disk stops neither the cluster nor its clients. Choose it
+            above the longest `fsync` that you accept.
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.

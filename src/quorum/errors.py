@@ -3,6 +3,7 @@
 QuorumError
 ├── ProposalError            a request did not succeed
 │   ├── NotLeader            not written; ask `leader`
+│   │   └── DiskStalled      not written, because this server's disk hangs; ask another one
 │   ├── Overloaded           not written; back off, then retry
 │   ├── ChangeRefused        the configuration or leadership was not changed; see `reason`
 │   ├── Superseded           written, then replaced by another leader's entry: it never happens
@@ -55,6 +56,13 @@ class NotLeader(ProposalError):
         else:
             reason = "no leader is known: retry shortly"
         return f"not the leader, nothing was written; {reason}"
+
+
+class DiskStalled(NotLeader):
+    """This server's disk has not answered for `Config.disk_grace`. Ask another server."""
+
+    def __str__(self) -> str:
+        return "the disk of this server has stalled; nothing was written: ask another server"
 
 
 class Overloaded(ProposalError):

@@ -8,6 +8,9 @@ Any web framework can serve the two usual endpoints::
     ready   readiness = check(server.statistics())
             200 if readiness.ready else 503, with attrs.asdict(readiness) as the body
 
+"Ready" also means that the next server may be stopped: this one has the state, its disk works, and
+its vote counts. Only a learner that is not meant to vote is ready without a vote.
+
 A server that is not ready may be catching up, or waiting for an election. So take it out of the
 load balancer, but do not restart it for that. While a majority is lost, no server is ready.
 """
@@ -18,6 +21,7 @@ from attrs import frozen
 
 from quorum.core.messages import Index, NodeId, Term
 from quorum.core.raft import Statistics
+from quorum.core.readiness import describe_loss
 
 __all__ = ["Readiness", "check"]
 
@@ -42,7 +46,7 @@ class Readiness:
 
 
 def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
-    """Return whether a server has a leader, and a state that is complete but for a few entries."""
+    """Return whether a server has a leader, its vote, a working disk and nearly all entries."""
     behind = statistics.cluster_commit - statistics.applied
     return Readiness(
         ready=not (why := _problem(statistics, behind, behind_max)),
@@ -59,12 +63,28 @@ def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
 def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
     if statistics.removed:
         return "this server was removed from the cluster"
-    if statistics.leader is None and statistics.silent:
-        return f"no leader is known, and there is no answer from {', '.join(statistics.silent)}"
+    if statistics.stalled:
+        return "the disk has stalled: a write is under way for longer than disk_grace"
     if statistics.leader is None:
-        return "no leader is known: an election is under way"
+        return _why_no_leader(statistics)
     if not statistics.caught_up:
         return f"receiving the state: {behind} entries behind"
     if behind > behind_max:
         return f"catching up: {behind} entries behind, {behind_max} are allowed"
-    return ""
+    members = statistics.members
+    is_observer = statistics.id in members.learners and statistics.id not in members.joining
+    return "" if statistics.vote_counts or is_observer else "its vote does not count yet"
+
+
+def _why_no_leader(statistics: Statistics) -> str:
+    if statistics.lost:
+        return describe_loss(statistics.lost)
+    if statistics.awaited_cluster:
+        return (
+            f"this server has no data, and waits for the leader of the cluster with ID "
+            f"{statistics.awaited_cluster}. If a majority has lost its data, the survivors say "
+            f"so, and one of them needs `python -m quorum.recover`"
+        )
+    if statistics.silent:
+        return f"no leader is known, and there is no answer from {', '.join(statistics.silent)}"
+    return "no leader is known: an election is under way"

@@ -22,7 +22,7 @@ _COMMANDS = {
     "list": ("", "show the members and the leader"),
     "add": ("name address", "add a server; it becomes a voter when it has caught up"),
     "remove": ("name", "remove a server"),
-    "replace": ("old name address", "replace a server by one with another name"),
+    "replace": ("old name address", "replace a server by another one, when that has caught up"),
     "transfer": ("name", "transfer leadership to a voter"),
 }
 
@@ -71,6 +71,7 @@ def _table(status: Status) -> str:
     members = status.members
     roles: dict[str | None, str] = dict.fromkeys(members.learners, "learner")
     roles |= dict.fromkeys(members.joining, "learner, catching up")
+    roles |= {new: f"learner, catching up to replace {old}" for new, old in members.replacing}
     roles[status.leader] = f"leader, term {status.term}"
     addresses, width = dict(members.addresses), max(map(len, members.everyone))
     return "".join(

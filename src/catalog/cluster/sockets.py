@@ -79,8 +79,14 @@ class SocketNetwork:
             clients = tuple(role_name(one, config.datacenter) for one in ("user", *AGENT_ROLES))
             role = server_role(config.datacenter)
             tls = ServersOnly(trust.cert, trust.key, trust.ca, clients, role=role)
+        # Gossip has ruled out an existing cluster before these links are opened.
         return quorum.TcpLinks(
-            config.name, cluster_id, listener=listener, config=config.raft, tls=tls
+            config.name,
+            cluster_id,
+            listener=listener,
+            config=config.raft,
+            tls=tls,
+            bootstrap_wait=0,
         )
 
     async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:

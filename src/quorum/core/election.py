@@ -21,6 +21,11 @@ from quorum.core.state import State
 
 def election_timeout(state: State) -> None:
     """The timer ran out: "increment current term, vote for self, reset timer, send to all"."""
+    if state.searching and state.log.last_index == 0 and state.leader is None:
+        state.election_deadline = state.now + state.config.heartbeat  # look again soon
+        return
+    if lost_data := readiness.lost_majority(state):
+        state.warn("majority_lost", f"finds that {readiness.describe_loss(lost_data)}")
     may_lead = membership.may_lead(state)
     if state.stalled or not (may_lead or state.log.members.is_voter(state.id)):
         # This server cannot lead, so it only forgets its leader. Otherwise a removed server and its
@@ -142,7 +147,7 @@ def _has_leader(state: State) -> bool:
 
 def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: ServerId = "") -> None:
     """Candidate's side: count by voter, in this term and this ballot only."""
-    readiness.note_vote_reply(state, sender, reply)
+    readiness.note_vote_reply(state, sender, reply, server_id)
     if reply.term > state.term:
         become_follower(state, reply.term, None, f"{sender} is in term {reply.term}")
         return

@@ -8,6 +8,7 @@ from attrs import field, frozen
 
 from quorum.core.messages import (
     ANONYMOUS,
+    ClusterId,
     Entries,
     Identity,
     Index,
@@ -53,6 +54,7 @@ class Received:
     sender: NodeId
     message: Message
     identity: Identity = ANONYMOUS
+    """The sender's `Raft.identity`. Only cores without a server ID may leave it out."""
 
 
 @frozen
@@ -63,6 +65,14 @@ class PeerStopped:
     """
 
     peer: NodeId
+
+
+@frozen
+class SearchEnded:
+    """The driver has looked for an existing cluster, and found that of `peer`, or none."""
+
+    peer: NodeId = ""
+    cluster_id: ClusterId = ""
 
 
 @frozen
@@ -194,6 +204,7 @@ class SnapshotSent:
 Event: TypeAlias = (
     Received
     | PeerStopped
+    | SearchEnded
     | PartReceived
     | Persisted
     | Applied

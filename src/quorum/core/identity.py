@@ -20,7 +20,9 @@ configuration holds both. Below, a "disk" is a data directory with its server ID
    the new one does. In each step any majorities of the old and of the new configuration share a
    disk, which would not be true if one step replaced one disk by another.
 4. **No second bootstrap.** A server with an empty log that hears from a founded cluster takes no
-   part in the bootstrap of another one. It waits for the leader to send it the log.
+   part in the bootstrap of another one. It waits for the leader to send it the log. A majority of
+   the founding members, such as the first server of a cluster that has grown, would not have to
+   hear from anyone. So the driver first searches for a cluster (`quorum.net.link.FindsCluster`).
 5. **Logs of different bootstraps never mix,** although they have the same indexes and terms. A
    server of a founded cluster follows only leaders whose logs have its cluster ID. Any other server
    discards its log when its leader's log has another ID.
@@ -33,6 +35,7 @@ from hashlib import sha256
 from attrs import evolve
 
 from quorum.core.effects import Report
+from quorum.core.events import SearchEnded
 from quorum.core.majority import won
 from quorum.core.membership import append_configuration
 from quorum.core.messages import (
@@ -57,6 +60,13 @@ CLUSTER_ID_DIGITS = 16
 
 def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> bool:
     """Return whether the sender's cluster allows this message to be processed (rules 4 and 5)."""
+    if not (origin.server_id or origin.cluster_id) and state.identity.server_id:
+        text = (
+            f"ignores {sender}, whose message has no identity: send the sender's `Raft.identity` "
+            f"with each message, and pass it to `Received`"
+        )
+        state.warn("no_identity", text)
+        return False
     if not state.identity.cluster_id:
         note_cluster(state)  # an earlier event of this step may have changed the log
     ours = state.identity.cluster_id
@@ -84,6 +94,13 @@ def is_same_bootstrap(state: State, origin: Identity) -> bool:
     """Return whether the sender's log has the same cluster ID as this server's, or both none."""
     ours = state.identity
     return (origin.cluster_id or origin.proposed_id) == (ours.cluster_id or ours.proposed_id)
+
+
+def on_search_ended(state: State, event: SearchEnded) -> None:
+    """Allow the bootstrap, unless the driver has found an existing cluster (rule 4)."""
+    state.searching = False
+    if event.cluster_id and state.leader is None:
+        _note_existing_cluster(state, event.peer, event.cluster_id)
 
 
 def _note_existing_cluster(state: State, sender: NodeId, cluster_id: ClusterId) -> None:

@@ -86,6 +86,10 @@ class Log:
         """The newest version of the machine that is in the log, committed or not."""
         return self._versions[-1][1]
 
+    def members_at(self, index: Index) -> Members:
+        """Return the configuration at `index`, or the oldest one that is still known."""
+        return next((it for at, it in reversed(self._members) if at <= index), self.mark.members)
+
     def version_at(self, index: Index) -> int:
         """Return the state machine version for the entries after `index`."""
         return next(version for at, version in reversed(self._versions) if at <= index)

@@ -61,12 +61,17 @@ def on_members_proposed(state: State, event: MembersProposed) -> None:
 
 
 def _can_count_majority(state: State, voters: tuple[NodeId, ...]) -> bool:
-    """Return whether these voters have a majority without those whose server IDs do not count.
+    """Return whether these voters have a majority without those that are down or have a new disk.
 
-    Their IDs are added only after the change is committed, so the change must not depend on them.
+    Otherwise the change would stop the cluster, and no further change could undo it. The ID of a
+    new disk is added only after the change is committed.
     """
-    present = state.log.members.voters
-    lost = [name for name, peer in state.peers.items() if name in present and not peer.counts]
+    present, since = state.log.members.voters, state.now - state.config.election_timeout
+    lost = [
+        name
+        for name, peer in state.peers.items()
+        if peer.contact <= since or (name in present and not peer.counts)
+    ]
     return 2 * len({*voters} - {*lost}) > len(voters)
 
 
@@ -83,13 +88,15 @@ def _towards(old: Members, new: Members) -> Members:
     addresses = {**dict(old.addresses), **dict(new.addresses)}
     outgoing = () if new.voters == old.voters else old.voters
     learners = tuple(name for name in new.learners if name not in new.voters)
+    joining = tuple(name for name in new.joining if name in learners)
     wanted = {*new.voters, *outgoing, *learners}
     return Members(
         voters=new.voters,
         outgoing=outgoing,
         learners=learners,
         addresses=_of(wanted, addresses.items()),
-        joining=tuple(name for name in new.joining if name in learners),
+        joining=joining,
+        replacing=[pair for pair in _of(joining, new.replacing) if pair[1] in new.voters],
     )
 
 
@@ -163,7 +170,8 @@ def watch_learner(state: State, name: NodeId, peer: Progress) -> None:
 def promote_learners(state: State) -> None:
     """Promote joining learners that have caught up, by an ordinary membership change.
 
-    A learner that no longer answers is skipped, because its promotion could cost the quorum.
+    A learner that no longer answers is skipped, because its promotion could cost the quorum. A
+    voter that is being replaced leaves in the same change, so the number of voters never falls.
     """
     members = state.log.members
     since = state.now - state.config.election_timeout
@@ -176,8 +184,10 @@ def promote_learners(state: State) -> None:
         if name in members.joining and peer.caught_up and peer.contact > since
     )
     if ready and state.is_settled:
-        voters = {*members.voters, *ready}
-        append_members(state, _towards(members, evolve(members, voters=voters)))
+        replaced = {old for _, old in _of(ready, members.replacing)}
+        voters = tuple({*members.voters, *ready} - replaced)
+        if _can_count_majority(state, voters):
+            append_members(state, _towards(members, evolve(members, voters=voters)))
 
 
 def may_lead(state: State) -> bool:

@@ -160,7 +160,8 @@ class Members:
     Joint consensus is two sets of voters at once: `voters` is C_new, and while the change is under
     way `outgoing` is C_old; a decision then needs a majority of both. `learners` receive the log
     and do not vote (thesis 4.2.1); those of them that are `joining` become voters by themselves
-    once they have caught up. Names are sorted, so equal configurations are equal.
+    once they have caught up, and in the same change the voters that they are `replacing` leave.
+    Names are sorted, so equal configurations are equal.
 
     The leader fills in `cluster_id` and `server_ids` (see `quorum.core.identity`). Leave them out
     when you ask for a change of members. They do not count when configurations are compared, so you
@@ -179,6 +180,8 @@ class Members:
         default=(), converter=_sorted_pairs, eq=False
     )
     """The data directory of each voter. Only its votes and acknowledgements count."""
+    replacing: tuple[tuple[NodeId, NodeId], ...] = field(default=(), converter=_sorted_pairs)
+    """Pairs of a joining learner and the voter whose place it will take."""
 
     @property
     def joint(self) -> bool:
@@ -222,18 +225,21 @@ class Members:
             "server_ids": self.server_ids,
             "voters": self.voters,
         }
+        if self.replacing:  # else earlier releases can read it
+            fields["replacing"] = self.replacing
         return json.dumps(fields, sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def from_bytes(cls, payload: bytes) -> Members:
         """Read what `to_bytes` wrote; raise ValueError on anything else."""
         fields = json.loads(payload)
-        if not isinstance(fields, dict) or fields.keys() != _MEMBERS_FIELDS:
+        if not isinstance(fields, dict) or {*fields, "replacing"} != _MEMBERS_FIELDS:
             raise ValueError(f"a configuration has the fields {sorted(_MEMBERS_FIELDS)}")
         for name in ("voters", "outgoing", "learners", "joining"):
             if not _are_strings(fields[name]):
                 raise ValueError(f"{name} is a list of server names")
-        for name in ("addresses", "server_ids"):
+        fields.setdefault("replacing", [])
+        for name in ("addresses", "server_ids", "replacing"):
             if not isinstance(fields[name], list) or not all(
                 _are_strings(pair) and len(pair) == 2 for pair in fields[name]
             ):

@@ -49,6 +49,7 @@ from quorum.core.events import (
     ReadRequested,
     Received,
     Recovered,
+    SearchEnded,
     SnapshotArrived,
     SnapshotRequested,
     SnapshotSent,
@@ -80,7 +81,7 @@ from quorum.core.messages import (
     VoteReply,
 )
 from quorum.core.progress import Mode
-from quorum.core.roles import become_follower, check_quorum, on_part_received
+from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw
 from quorum.core.state import State
 from quorum.core.statistics import Statistics, statistics_of
 
@@ -105,12 +106,14 @@ class Raft:
         now: float,
         random: Random,
         machine_version: int = 1,
+        searching: bool = False,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
         A new cluster starts with the same `recovered.mark.members` on each of its servers; a server
         that is to be added later starts with none. `random` must differ between servers.
-        `machine_version` is the highest version of commands that the machine here understands.
+        `machine_version` is the highest version of commands that the machine here understands. With
+        `searching` a server with an empty log starts no election before the event `SearchEnded`.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -124,6 +127,7 @@ class Raft:
             gate=DurabilityGate(durable=log.last_index),
             machine_version=machine_version,
             identity=Identity(recovered.server_id),
+            searching=searching,
             commit=log.mark.index,
             applied=0,
             applying=log.mark.index,
@@ -221,6 +225,8 @@ class Raft:
                 snapshots.take_if_due(state)
             case PeerStopped():
                 election.on_peer_stopped(state, event.peer)
+            case SearchEnded():
+                identity.on_search_ended(state, event)
             case PartReceived():
                 on_part_received(state, event.peer)
             case SnapshotArrived():
@@ -325,6 +331,8 @@ class Raft:
 
     def _check_timers(self) -> None:
         state = self._state
+        if state.stalled:
+            withdraw(state)
         if not state.is_leader:
             if state.asked or state.forwarded:
                 reads.expire_asked(state)

@@ -1,11 +1,12 @@
-"""Readiness information: whether the state machine has caught up, and which voters answer.
+"""Readiness information: what this server has applied, whether its vote counts, and who answers.
 
-No rule of Raft depends on them.
+No rule of Raft depends on it.
 """
 
 from __future__ import annotations
 
-from quorum.core.messages import NodeId, VoteReply
+from quorum.core.majority import lost
+from quorum.core.messages import NodeId, ServerId, VoteReply
 from quorum.core.state import State
 
 SILENT_TIMEOUTS = 3
@@ -30,13 +31,30 @@ def fall_behind(state: State) -> None:
     state.caught_up, state.catch_up_goal = False, 0
 
 
-def note_vote_reply(state: State, sender: NodeId, reply: VoteReply) -> None:
+def vote_counts(state: State) -> bool:
+    """Return whether this server is a voter with this disk, and no election can undo that."""
+    return all(
+        state.id in members.voters
+        and (state.id in members.outgoing or not members.joint)
+        and members.counts(state.id, state.identity.server_id)
+        for members in (state.log.members_at(state.applied), state.log.members)
+    )
+
+
+def note_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: ServerId) -> None:
     """Remember who answers, and whether the others have removed us."""
     members = state.log.members
     if not members.is_voter(sender):
         return
     state.answered = {name: at for name, at in state.answered.items() if members.is_voter(name)}
     state.answered[sender] = state.now
+    state.supporters = {
+        name: disk
+        for name, disk in state.supporters.items()
+        if name != sender and members.is_voter(name)
+    }
+    if reply.granted:
+        state.supporters[sender] = server_id
     if reply.removed and not state.removed:
         state.removed = True
         state.because = "removed from the cluster"
@@ -59,4 +77,31 @@ def silent_voters(state: State) -> tuple[NodeId, ...]:
         name
         for name in sorted({*members.voters, *members.outgoing} - {state.id})
         if answers.get(name, float("-inf")) < since
+    )
+
+
+def lost_majority(state: State) -> tuple[NodeId, ...]:
+    """Return the voters that have lost their data, if the others can never be a majority.
+
+    Only voters that would elect this server are considered. They have no leader and no newer log,
+    so their disks were not replaced in a configuration that this server has yet to receive.
+    """
+    members, silent = state.log.members, silent_voters(state)
+    if state.leader is not None:
+        return ()
+    disks = state.supporters | {state.id: state.identity.server_id}
+    names = tuple(
+        name
+        for name, disk in sorted(disks.items())
+        if members.is_voter(name) and not members.may_vote(name, disk) and name not in silent
+    )
+    return names if lost(members, dict.fromkeys(names, False)) else ()
+
+
+def describe_loss(names: tuple[NodeId, ...]) -> str:
+    """Return the diagnosis and the remedy for the result of `lost_majority`."""
+    return (
+        f"a majority has lost its data: the data directories of {', '.join(names)} are new, so no "
+        f"leader can be elected. Start them with their old directories, or stop all servers and "
+        f"run `python -m quorum.recover` on the survivor with the newest log"
     )

@@ -9,7 +9,7 @@ state for it.
 from __future__ import annotations
 
 from quorum.core import forwarding, membership, reads
-from quorum.core.effects import Role
+from quorum.core.effects import Refusal, Role
 from quorum.core.majority import reached
 from quorum.core.messages import Kind, NodeId, Term
 from quorum.core.state import State
@@ -101,12 +101,23 @@ def quorum_contact(state: State) -> float:
     return reached(state.log.members, contacts, float("-inf"))
 
 
+def withdraw(state: State) -> None:
+    """Neither lead nor follow while the disk is stalled, so that all requests are refused.
+
+    This server also ignores messages meanwhile. To the others it is down, which they can handle.
+    """
+    if state.is_leader or state.leader is not None:
+        because = f"a write is under way for over {state.config.disk_grace} s"
+        state.warn("disk_stalled", f"refuses requests until its disk answers: {because}")
+        become_follower(state, state.term, None, because)
+    while state.waiting_reads:
+        for tag in state.waiting_reads.popleft()[1]:
+            state.refuse(tag, Refusal.STALLED)
+
+
 def check_quorum(state: State) -> None:
-    """Step down if no majority answers (thesis 6.2), or if the local disk has stalled."""
-    if state.stalled:
-        grace = state.config.disk_grace
-        become_follower(state, state.term, None, f"a write is under way for over {grace} s")
-    elif state.now - quorum_contact(state) < state.config.election_timeout:
+    """Step down if no majority answers (thesis 6.2)."""
+    if state.now - quorum_contact(state) < state.config.election_timeout:
         state.leader = None if state.founding else state.id
     elif state.config.check_quorum:
         become_follower(state, state.term, None, "no contact with a majority")

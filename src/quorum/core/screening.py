@@ -28,8 +28,8 @@ server that is further behind catches up in several steps."""
 
 
 def admits(state: State, sender: NodeId, message: Message, origin: Identity) -> bool:
-    """Return whether to process this message."""
-    if sender == state.id or not identity.admits(state, sender, message, origin):
+    """Return whether to process this message. For a stalled server see `roles.withdraw`."""
+    if sender == state.id or state.stalled or not identity.admits(state, sender, message, origin):
         return False
     if message.term > state.term + TERM_STEP_MAX:
         state.warn("term_too_high", f"ignores a message of {sender} with term {message.term}")

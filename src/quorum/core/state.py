@@ -109,6 +109,8 @@ class State:
     """The server ID and cluster ID that we send to peers."""
     known_cluster: ClusterId = ""
     """The ID of a cluster that contacted us before we belonged to one."""
+    searching: bool = False
+    """The driver is still looking for an existing cluster, so we must not bootstrap one."""
 
     # "Volatile state on all servers"
     commit: Index
@@ -164,6 +166,8 @@ class State:
     # Readiness (see `readiness`)
     answered: dict[NodeId, float] = field(factory=dict)
     """The time at which each voter last answered a RequestVote."""
+    supporters: dict[NodeId, ServerId] = field(factory=dict)
+    """The disk of each voter whose last answer to a RequestVote was yes, counted or not."""
     warned: dict[str, float] = field(factory=dict)
     """The time at which each kind of warning was last logged."""
     removed: bool = False
@@ -295,6 +299,8 @@ class State:
         """Tell a caller that nothing was done."""
         if reason is Refusal.NOT_LEADER and self.removed:
             reason = Refusal.REMOVED
+        elif reason is Refusal.NOT_LEADER and self.stalled:
+            reason = Refusal.STALLED
         leader = self.known_leader
         self.out.append(Refuse(tag, reason, leader if leader != self.id else None))
 

@@ -50,6 +50,14 @@ class Statistics:
     """The other servers have removed this one from the cluster."""
     silent: tuple[NodeId, ...]
     """Voters that do not answer; empty while a leader is known, unless it is this server."""
+    stalled: bool
+    """A write has been under way for longer than `Config.disk_grace`."""
+    vote_counts: bool
+    """A committed configuration names this server, with its data directory, as a voter."""
+    lost: tuple[NodeId, ...]
+    """Voters that have lost their data, if no leader can be elected without them."""
+    awaited_cluster: ClusterId
+    """The ID of a cluster that this server has found, while it has none of its data."""
     server_id: ServerId
     """Identifies this server's data directory."""
     cluster_id: ClusterId
@@ -84,6 +92,10 @@ def statistics_of(state: State) -> Statistics:
         caught_up=state.caught_up,
         removed=state.removed,
         silent=readiness.silent_voters(state),
+        stalled=state.stalled,
+        vote_counts=readiness.vote_counts(state),
+        lost=readiness.lost_majority(state),
+        awaited_cluster="" if log.last_index else state.known_cluster,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
     )

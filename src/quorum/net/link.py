@@ -7,13 +7,13 @@ drops messages when its queue is full. Snapshots use a separate, acknowledged tr
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 import trio
 
 from quorum.core.effects import Send
 from quorum.core.events import Received
-from quorum.core.messages import Identity, InstallSnapshot, NodeId, SnapshotMark
+from quorum.core.messages import ClusterId, Identity, InstallSnapshot, NodeId, SnapshotMark
 from quorum.storage import IncomingSnapshot, StoredSnapshot
 
 
@@ -75,4 +75,17 @@ class Link(Protocol):
 
     def learn(self, peer: NodeId, address: str) -> None:
         """Note where a peer listens (`host:port`); the newest address counts."""
+        ...
+
+
+@runtime_checkable
+class FindsCluster(Protocol):
+    """An optional interface of a `Link` that keeps a server from bootstrapping a second cluster."""
+
+    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+        """Return a peer that belongs to a cluster, and that cluster's ID; None if there is none.
+
+        It is called once, while `run` runs, on a server with an empty log and these founding
+        voters. The server starts no election until it returns.
+        """
         ...

@@ -15,7 +15,7 @@ import trio
 
 from quorum.core.effects import Send
 from quorum.core.events import Received
-from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, NodeId
+from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
 from quorum.errors import QuorumError, WrongCluster
 from quorum.log import log_event
 from quorum.net.link import Receiver
@@ -60,6 +60,10 @@ class MemoryNetwork:
         """Decide whether the next message is lost."""
         return self.loss > 0.0 and self._random.random() < self.loss
 
+    def running(self) -> list[MemoryLink]:
+        """Return the links of the running servers."""
+        return [link for link in self._links.values() if link.receiver is not None]
+
     def reach(self, source: NodeId, target: NodeId) -> MemoryLink | None:
         """Return the target's link if it is reachable now."""
         link = self._links.get(target)
@@ -80,6 +84,8 @@ class MemoryLink:
         """Servers of other clusters that were mentioned in the log."""
         self._travelling: deque[tuple[float, Received]] = deque()
         self._news = trio.Event()
+        self.contacts: set[NodeId] = set()
+        """The servers to which this one has tried to send since it started."""
 
     async def run(
         self,
@@ -100,6 +106,7 @@ class MemoryLink:
                 self._news = trio.Event()
         finally:
             self.receiver = None
+            self.contacts.clear()
             self._travelling.clear()
             self._news = trio.Event()
 
@@ -131,6 +138,7 @@ class MemoryLink:
     def send(self, sends: Sequence[Send]) -> None:
         """See `Link.send`."""
         for send in sends:
+            self.contacts.add(send.to)
             peer = self._reach(send.to)
             if peer is not None and not self._network.loses():
                 peer.deliver((Received(self.id, send.message, self.identity),))
@@ -164,6 +172,18 @@ class MemoryLink:
             raise ConnectionError(f"{to} could not take the snapshot: {error}") from error
         finally:
             incoming.discard()
+
+    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+        """See `FindsCluster`. The servers that have sent to this name stand for known addresses.
+
+        As with `TcpLinks`, a founder that is cut off does not prevent the bootstrap, but any other
+        server does.
+        """
+        for peer in self._network.running():
+            is_heard = peer.id not in founders or self._network.reach(peer.id, self.id) is not None
+            if peer.identity.cluster_id and self.id in peer.contacts and is_heard:
+                return peer.id, peer.identity.cluster_id
+        return None
 
     def learn(self, peer: NodeId, address: str) -> None:
         """Do nothing, because this network routes by name."""

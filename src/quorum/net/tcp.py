@@ -21,7 +21,7 @@ import trio
 
 from quorum.config import Config
 from quorum.core.effects import Send
-from quorum.core.messages import ANONYMOUS, Identity, InstallSnapshot, NodeId
+from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
 from quorum.errors import ConfigError, ProtocolError, QuorumError
 from quorum.log import log_event
 from quorum.net import snapshot_transfer as transfer
@@ -61,6 +61,10 @@ PARTIAL_SECONDS_MAX = 600.0
 BACKOFF_MIN, BACKOFF_MAX = 0.05, 1.0
 """Seconds between attempts to connect: doubled each time, and varied at random."""
 
+REFUSED_BACKOFF_MAX = 0.25
+"""The limit while a peer's port is closed. Such attempts are cheap, and a peer that returns with an
+empty disk must hear from its cluster before it bootstraps another one."""
+
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
@@ -84,6 +88,9 @@ class TcpLinks:
             Either all servers use it, or none.
         snapshot_rate: bytes per second at which each snapshot is sent; None: no limit. If it is too
             low, the log grows faster than a follower catches up.
+        bootstrap_wait: seconds for which a server with an empty disk that is the only founding
+            member waits for calls of its former cluster. None: two election timeouts and half a
+            second, or no time on port 0, which no other server can know.
         random: varies the pauses between attempts to connect.
 
     Raises:
@@ -102,6 +109,7 @@ class TcpLinks:
         config: Config = Config(),  # noqa: B008 - a frozen value
         tls: Tls | None = None,
         snapshot_rate: float | None = None,
+        bootstrap_wait: float | None = None,
         random: Random | None = None,
     ) -> None:
         if (listen is None) == (listener is None):
@@ -111,6 +119,8 @@ class TcpLinks:
                 f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "
                 f"{transfer.RATE_MIN}, or None"
             )
+        if bootstrap_wait is not None and not bootstrap_wait >= 0:
+            raise ConfigError(f"bootstrap_wait is {bootstrap_wait} s, must not be negative")
         if frame_bytes_max(config) == FRAME_BYTES_MAX:
             raise ConfigError(
                 f"command_bytes_max and message_bytes_max must leave room within a frame of "
@@ -132,6 +142,11 @@ class TcpLinks:
         self._tls = tls
         self._random = random or Random()
         self._heartbeat = config.heartbeat
+        if bootstrap_wait is None:
+            has_new_port = listen is not None and listen[1] == 0
+            usual = 2 * (config.election_timeout + REFUSED_BACKOFF_MAX)
+            bootstrap_wait = 0.0 if has_new_port else usual
+        self._bootstrap_wait = bootstrap_wait
         self._peers: dict[NodeId, Peer] = {}
         self._unknown: set[NodeId] = set()
         """Names without an address that the log has mentioned."""
@@ -212,6 +227,44 @@ class TcpLinks:
             raise ConnectionError("the connection broke") from error
         finally:
             await trio.aclose_forcefully(stream)
+
+    # Before a bootstrap.
+
+    async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
+        """See `FindsCluster`: ask all known addresses, and give other peers time to call.
+
+        A peer that neither answers nor refuses may be alive. The search waits for it, unless it is
+        a founder: a majority of the founders must be able to bootstrap without the others.
+        """
+        found: tuple[NodeId, ClusterId] | None = None
+
+        async def ask(peer: Peer) -> None:
+            nonlocal found
+            if cluster_id := await self._ask_cluster_id(peer, insist=peer.name not in founders):
+                found = peer.name, cluster_id
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for peer in self._peers.values():
+                if peer.address is not None and peer.name != self.id:
+                    nursery.start_soon(ask, peer)
+            await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
+        return found
+
+    async def _ask_cluster_id(self, peer: Peer, *, insist: bool) -> ClusterId:
+        """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
+        while not self._hello().identity.cluster_id:
+            try:
+                stream, hello, _ = await self._connect(peer, Purpose.MESSAGES)
+            except (OSError, QuorumError) as error:
+                if not (insist and isinstance(error.__cause__, trio.TooSlowError)):
+                    break
+                why = f"{error}. It may belong to a living cluster, so none is bootstrapped here"
+                self._log_unreachable(peer, f"{why} until it answers, or its address is removed")
+            else:
+                await trio.aclose_forcefully(stream)
+                return hello.identity.cluster_id
+        return ""
 
     # Accepting.
 
@@ -360,7 +413,7 @@ class TcpLinks:
         """
         backoff = BACKOFF_MIN
         while not peer.connections and (peer.waiting or peer.checks):
-            began = trio.current_time()
+            began, backoff_max = trio.current_time(), BACKOFF_MAX
             try:
                 stream, hello, reader = await self._connect(peer, Purpose.MESSAGES)
                 async with stream:
@@ -369,6 +422,8 @@ class TcpLinks:
                     await self._exchange_messages(stream, reader, peer, hello.identity)
             except (OSError, QuorumError) as error:
                 self._log_unreachable(peer, str(error))
+                if _is_refusal(error):
+                    backoff_max = REFUSED_BACKOFF_MAX
                 if peer.checks and _is_refusal(error):
                     assert self._receiver is not None
                     self._receiver.stopped(peer.name)
@@ -380,7 +435,7 @@ class TcpLinks:
                 continue
             if trio.current_time() - began > BACKOFF_MAX:
                 backoff = BACKOFF_MIN
-            await trio.sleep(backoff * (0.5 + self._random.random()))
+            await trio.sleep(min(backoff, backoff_max) * (0.5 + self._random.random()))
             backoff = min(2 * backoff, BACKOFF_MAX)
         peer.dialling = False
 

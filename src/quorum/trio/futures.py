@@ -16,6 +16,7 @@ from quorum.core.effects import Refusal, Refuse
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import (
     ChangeRefused,
+    DiskStalled,
     Indeterminate,
     NotLeader,
     Overloaded,
@@ -225,6 +226,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
     match refusal.reason:
         case Refusal.NOT_LEADER | Refusal.TRANSFERRING:
             return NotLeader(refusal.leader, silent)
+        case Refusal.STALLED:
+            return DiskStalled(None)
         case Refusal.REMOVED:
             return removed()
         case Refusal.OVERLOADED:
@@ -280,6 +283,14 @@ def overdue(silent: tuple[NodeId, ...] = ()) -> ProposalError:
     return Indeterminate(
         f"the leader was lost, and no new one has decided since{reason}: it may have happened or "
         f"may yet; read the state before a retry"
+    )
+
+
+def stalled() -> ProposalError:
+    """Return the error for a command that this server cannot apply, because its disk hangs."""
+    return Indeterminate(
+        "the disk of this server has stalled during the request: it may have happened or may yet; "
+        "read the state at another server before a retry"
     )
 
 

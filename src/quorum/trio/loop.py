@@ -35,6 +35,7 @@ from quorum.core.events import (
     PartReceived,
     PeerStopped,
     Received,
+    SearchEnded,
     SnapshotArrived,
 )
 from quorum.core.messages import (
@@ -50,7 +51,7 @@ from quorum.core.raft import Raft
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
 from quorum.machine.state_machine import StateMachine
-from quorum.net.link import Link
+from quorum.net.link import FindsCluster, Link
 from quorum.storage import IncomingSnapshot, Storage
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
@@ -115,6 +116,7 @@ class Loop:
         await nursery.start(self._run_links)
         for part in (self.inbox.run, self._writer.run, self.applier.run, self._run):
             nursery.start_soon(self._supervise, part)
+        nursery.start_soon(self._supervise, self._search)
 
     def close(self, error: MakeError) -> None:
         """Stop the loop, and fail all pending and future requests."""
@@ -128,6 +130,13 @@ class Loop:
 
     async def _run_links(self, *, task_status: trio.TaskStatus[None]) -> None:
         await self._supervise(lambda: self._links.run(self, task_status=task_status))
+
+    async def _search(self) -> None:
+        """Look for an existing cluster, if this server could bootstrap one."""
+        statistics = self.core.statistics()
+        founders = statistics.members.voters
+        if isinstance(self._links, FindsCluster) and founders and statistics.last_index == 0:
+            self.inbox.put(SearchEnded(*await self._links.find_cluster(founders) or ()))
 
     async def _supervise(self, part: Callable[[], Awaitable[None]]) -> None:
         """Run a part; when it fails, the server stops."""
@@ -252,8 +261,11 @@ class Loop:
         old = self.announced
         if old.leader is not None and (old.leader, old.term) != (new.leader, new.term):
             self.pending.doubt(trio.current_time())  # the leader that appended them is gone
-        if old.role is not Role.LEADER and self.core.statistics().removed:
+        statistics = self.core.statistics()
+        if old.role is not Role.LEADER and statistics.removed:
             self.pending.server_removed()
+        if statistics.stalled and len(statistics.members.voters) > 1:  # else none can do better
+            self.pending.disk_stalled()
         if new.role is not Role.LEADER:
             self._sender.cancel()
         if new.leader not in (None, self._last_leader):

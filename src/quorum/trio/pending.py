@@ -47,6 +47,7 @@ from quorum.trio.futures import (
     overdue,
     refused,
     skipped,
+    stalled,
     superseded,
 )
 
@@ -237,6 +238,12 @@ class Pending:
         for group in self._admitted:
             group.expires = min(group.expires, expires)
             self.deadline = min(self.deadline, group.expires)
+
+    def disk_stalled(self) -> None:
+        """End the waits for entries, so that their callers can turn to another server."""
+        for group in self._admitted:
+            self._fail(group, stalled)
+        self._sweep()
 
     def server_removed(self) -> None:
         """End the waits for entries, because a removed server receives no more."""

@@ -30,7 +30,7 @@ from quorum.machine.state_machine import (
     succeeded,
     switch_version,
 )
-from quorum.net.link import Link
+from quorum.net.link import FindsCluster, Link
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
@@ -111,9 +111,13 @@ class Server:
         the configuration that the caller knows (`statistics().members_index`): if another one is in
         force, the change is refused.
 
+        This makes exactly the change that you ask for. A voter that does not run yet thus lowers
+        the fault tolerance until it has caught up; `add_member` and `replace_member` avoid that.
+
         Raises:
             ValueError: an address is invalid; nothing was changed.
-            ChangeRefused: another change is in progress, or `expected` does not match.
+            ChangeRefused: another change is in progress, `expected` does not match, or so many of
+                the remaining voters are down that the cluster would stop.
 
         """
         for name, address in members.addresses:
@@ -144,9 +148,11 @@ class Server:
         return await self._exchange_members(name, None, None)
 
     async def replace_member(self, old: NodeId, new: NodeId, address: str | None = None) -> Index:
-        """Replace a server by a new one in one change, and return its index.
+        """Begin to replace a server by a new one, and return the index of the change.
 
-        See `add_member` and `remove_member`. The replacement of a learner is a learner, too.
+        The new server joins as a learner. The old one keeps its vote until the new one has caught
+        up and takes its place, so stop it only when the new one is ready. A learner is replaced at
+        once, by a learner. See `add_member` for the errors.
 
         A server that restarts under its name with an empty disk rejoins without this call. If it
         has moved to another address, pass its name as both `old` and `new`.
@@ -168,15 +174,9 @@ class Server:
                 f"nothing was changed: the members are {', '.join(members.everyone)}; a server "
                 f"that is removed must be one of them, and a new one must not"
             )
-        voters, learners = set(members.voters) - {old}, set(members.learners) - {old}
-        joining, addresses = set(members.joining), dict(members.addresses)
-        if not voters and new is None:
+        if new is None and members.voters == (old,):
             raise ValueError(f"nothing was changed: {old} is the only voter")
-        if new is not None:
-            learners.add(new)
-            joining |= {new} if old is None or old in members.voters else set()
-            addresses |= {new: address} if address is not None else {}
-        wanted = Members(voters, (), learners, addresses.items(), joining & learners)
+        wanted = _exchanged(members, old, new, address)
         return await self.change_members(wanted, expected=statistics.members_index)
 
     async def upgrade(self, version: int) -> None:
@@ -302,6 +302,27 @@ class Server:
         return self._loop.announced
 
 
+def _exchanged(
+    members: Members, old: NodeId | None, new: NodeId | None, address: str | None
+) -> Members:
+    """Return the members to ask for, so that `old` leaves, `new` joins, or both."""
+    voters, learners = set(members.voters), set(members.learners) - {old}
+    joining, addresses = set(members.joining), dict(members.addresses)
+    replacing = dict(members.replacing)
+    if new is None:
+        voters -= {old}
+    else:
+        learners.add(new)
+        if old is None or old in voters or old in joining:
+            joining.add(new)
+        if old is not None and (old in voters or old in replacing):
+            replacing[new] = replacing.get(old, old)
+        if address is not None:
+            addresses[new] = address
+    wanted = Members(voters, (), learners, addresses.items(), joining & learners)
+    return attrs.evolve(wanted, replacing=replacing.items())
+
+
 async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:
     """Take and open a snapshot with all commands that were complete before this call."""
     await server.read_barrier()
@@ -399,6 +420,7 @@ async def open_server(
             now=trio.current_time(),
             random=random or Random(),
             machine_version=machine_version(machine),
+            searching=isinstance(links, FindsCluster),
         )
         loop = Loop(core, machine, storage=storage, links=links, config=config)
         async with trio.open_nursery() as nursery:

@@ -206,7 +206,8 @@ class Service:
         if now.members.joint or now.members_index > now.commit:
             raise Overloaded("a membership change is in progress; nothing was changed")
         names = now.members.everyone
-        if in_doubt and old not in names and (not new or new in names):
+        is_old_leaving = old not in names or (new, old) in now.members.replacing
+        if in_doubt and is_old_leaving and (not new or new in names):
             return now.members_index
         if not new:
             return await server.remove_member(old)
