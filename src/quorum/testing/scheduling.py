@@ -5,12 +5,14 @@ trio has no public interface for this. The private names here are those that pyt
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
+import trio
 from trio._core import _run
 
-__all__ = ["seeded"]
+__all__ = ["seeded", "without_threads"]
 
 
 @contextmanager
@@ -24,3 +26,34 @@ def seeded(seed: int) -> Iterator[None]:
     finally:
         setattr(_run, "_ALLOW_DETERMINISTIC_SCHEDULING", sorts)  # noqa: B010
         _run._r.setstate(state)  # noqa: SLF001
+
+
+@contextmanager
+def without_threads() -> Iterator[None]:
+    """Call the functions directly that would run in threads; a virtual clock waits for none."""
+    to_thread, from_thread = trio.to_thread.run_sync, trio.from_thread.run
+    setattr(trio.to_thread, "run_sync", _in_place)  # noqa: B010 - of another type than trio's
+    setattr(trio.from_thread, "run", _at_once)  # noqa: B010
+    try:
+        yield
+    finally:
+        trio.to_thread.run_sync, trio.from_thread.run = to_thread, from_thread
+
+
+def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+    """Call a function directly instead of in a thread."""
+
+    async def do() -> Any:
+        await trio.lowlevel.checkpoint()
+        return call(*arguments)
+
+    return do()
+
+
+def _at_once(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
+    """Run a thread's call into the loop directly; it must not wait."""
+    try:
+        call(*arguments).send(None)
+    except StopIteration as done:
+        return done.value
+    raise AssertionError(f"{call} waited, in a simulation in which nothing may")

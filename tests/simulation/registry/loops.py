@@ -27,7 +27,7 @@ from attrs import define
 from outcome import Error
 from trio._core import _instrumentation, _ki, _run
 
-from quorum.testing.scheduling import seeded
+from quorum.testing.scheduling import seeded, without_threads
 
 __all__ = ["Clock", "Process", "deterministic"]
 
@@ -148,33 +148,8 @@ class Process:
             await self._wakeup.wait()
 
 
-def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
-    """Call a function directly instead of in a thread."""
-
-    async def do() -> Any:
-        await trio.lowlevel.checkpoint()
-        return call(*arguments)
-
-    return do()
-
-
-def _at_once(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:
-    """Run a thread's call into the loop directly; it must not wait."""
-    try:
-        call(*arguments).send(None)
-    except StopIteration as done:
-        return done.value
-    raise AssertionError(f"{call} waited, in a simulation in which nothing may")
-
-
 @contextmanager
 def deterministic(seed: int) -> Iterator[None]:
     """Have loops do the same in each run with this seed, for as long as the block lasts."""
-    to_thread, from_thread = trio.to_thread.run_sync, trio.from_thread.run
-    setattr(trio.to_thread, "run_sync", _in_place)  # noqa: B010 - of another type than trio's
-    setattr(trio.from_thread, "run", _at_once)  # noqa: B010
-    try:
-        with seeded(seed):
-            yield
-    finally:
-        trio.to_thread.run_sync, trio.from_thread.run = to_thread, from_thread
+    with without_threads(), seeded(seed):
+        yield

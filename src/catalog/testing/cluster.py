@@ -1,0 +1,298 @@
+"""Real nodes in one process, for tests that crash and partition them.
+
+async def test_a_claim_survives_the_leader(autojump_clock):
+    async with open_cluster(GPUS) as cluster:
+        await cluster.nodes["c1"].do(Claim("h100", "training"))
+        await cluster.crash((await cluster.leader()).name)
+        assert await cluster.nodes["c1"].read(Workers(free="h100")) == ()
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from hashlib import sha256
+from random import Random
+from typing import Any, Final, TypeAlias
+from uuid import UUID
+
+import trio
+from attrs import define, field
+
+import quorum
+import rumor
+from catalog.cluster.bootstrap import BootstrapState, InitialVoter
+from catalog.cluster.data_directory import DataDirectory
+from catalog.compose import compose
+from catalog.config.agent import AgentConfig
+from catalog.config.autopilot import AutopilotConfig
+from catalog.feature import Feature
+from catalog.node import RunningNode
+from catalog.server import RunningServer
+from catalog.testing.network import Network, Transports
+from quorum.machine.state_machine import snapshot_bytes
+from quorum.testing.scheduling import without_threads
+from quorumkit.addresses import Address, format_address
+from quorumkit.nursery import background_tasks
+
+LOOK_SECONDS: Final = 0.1
+"""The interval at which the replicas are compared, and at which `Cluster` polls."""
+WAIT_SECONDS_MAX: Final = 120.0
+"""Virtual time after which `Cluster.leader` and `Cluster.settle` give up."""
+RAFT: Final = quorum.Config(
+    heartbeat=0.1, election_timeout=0.6, snapshot_entries=40, tail_entries=10
+)
+"""Snapshots are so frequent that a server that was away restores one."""
+
+Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
+
+
+@define
+class _Disk(DataDirectory):
+    """A data directory in memory, which outlives its node."""
+
+    storage: quorum.Storage | None = None
+
+    def open_storage(self) -> quorum.Storage:
+        if self.storage is None:
+            self.storage = super().open_storage()
+        return self.storage
+
+
+@define
+class _Machine:
+    config: AgentConfig
+    address: Address
+    disk: _Disk
+    features: Sequence[Feature]
+    scope: trio.CancelScope | None = None
+    """Cancels the node; `None`: it does not run."""
+    ended: trio.Event = field(factory=trio.Event)
+
+
+class Cluster:
+    """Nodes that can be crashed, restarted and partitioned; made by `open_cluster`."""
+
+    def __init__(
+        self,
+        nursery: trio.Nursery,
+        features: Sequence[Feature],
+        voters: Sequence[str],
+        *,
+        random: Random,
+        configure: Configure,
+        application: Callable[[RunningNode], Awaitable[object]] | None,
+    ) -> None:
+        self.nodes: dict[str, RunningNode] = {}
+        """The running nodes by name."""
+        self._nursery = nursery
+        self._features = features
+        self._random = random
+        self._configure = configure
+        self._application = application
+        self._network = Network(Random(random.getrandbits(64)))
+        self._seeds = {name: self._network.add(name) for name in voters}
+        self._machines: dict[str, _Machine] = {}
+        self._states: dict[int, tuple[str, bytes]] = {}
+        """By log index: the first server that was seen there, and the digest of its state."""
+
+    @property
+    def servers(self) -> list[RunningServer]:
+        """The running servers that take part in Raft."""
+        return [node.server for node in self.nodes.values() if node.server is not None]
+
+    async def start(self, name: str, *features: Feature) -> RunningNode:
+        """Start a node, unless it runs; return it once it has joined the others.
+
+        A node that has run before keeps its data. A new one is a server if its name begins with
+        `s`. `features` replace those that it had, as in an upgrade.
+        """
+        self.start_soon(name, *features)
+        return await _until(lambda: self.nodes.get(name), f"{name} has not joined the others")
+
+    def start_soon(self, name: str, *features: Feature) -> None:
+        """Start a node as `start` does, without waiting for it."""
+        machine = self._machines.get(name) or self._install(name)
+        if machine.scope is None:
+            machine.features = features or machine.features
+            machine.scope, machine.ended = trio.CancelScope(), trio.Event()
+            self._nursery.start_soon(self._run, machine, machine.scope)
+
+    async def crash(self, name: str) -> None:
+        """Stop a node without telling the others. Only the data of a server remains."""
+        machine = self._machines[name]
+        if machine.scope is not None:
+            machine.scope.cancel()
+            await machine.ended.wait()
+
+    def partition(self, *names: str, one_way: bool = False) -> None:
+        """Cut these nodes off from all others until `heal`; `one_way`: they still hear them."""
+        self._network.cut(names, one_way=one_way)
+
+    def lose(self, share: float) -> None:
+        """Lose this share (0 to 1) of gossip's datagrams and Raft's messages until `heal`."""
+        self._network.lose(share)
+
+    def heal(self) -> None:
+        """End all partitions and losses."""
+        self._network.heal()
+
+    async def leader(self) -> RunningNode:
+        """Wait until exactly one running server leads, and return its node."""
+
+        def find() -> RunningNode | None:
+            leaders = [server.node for server in self.servers if server.raft.is_leader]
+            return leaders[0] if len(leaders) == 1 else None
+
+        return await _until(find, "there is no leader")
+
+    async def settle(self) -> None:
+        """Wait until all running servers have applied the same entries, and `compare` them."""
+        await self.leader()
+
+        def equally_far() -> bool:
+            last = max(server.raft.statistics().last_index for server in self.servers)
+            return all(server.raft.applied_index == last for server in self.servers)
+
+        await _until(equally_far, "the servers have not applied the same entries")
+        self.compare()
+
+    def compare(self) -> None:
+        """Raise `AssertionError` if a server has another state than one that was at its index."""
+        for server in self.servers:
+            name, index = server.node.name, server.raft.applied_index
+            if self._states.get(index, ("",))[0] == name or not index:
+                continue
+            digest = sha256(snapshot_bytes(server.db)).digest()
+            other, expected = self._states.setdefault(index, (name, digest))
+            if digest != expected:
+                raise AssertionError(
+                    f"{name} and {other} have different states after entry {index}: a command or "
+                    f"a trigger uses a clock, random numbers, the order of a set, or state outside "
+                    f"the tables"
+                )
+
+    def _install(self, name: str) -> _Machine:
+        address = self._seeds.get(name) or self._network.add(name)
+        config = AgentConfig(
+            name,
+            server=name.startswith("s"),
+            bootstrap_expect=len(self._seeds) if name in self._seeds else 0,
+            node_id=str(UUID(int=self._random.getrandbits(128), version=4)),
+            bind=format_address(address),
+            join=[format_address(one) for one in self._seeds.values() if one != address],
+            retry_join=3600.0,
+            gossip=rumor.Config.local(),
+            raft=RAFT,
+            autopilot=AutopilotConfig(interval=2.0),
+        )
+        config = self._configure(config)
+        voter = InitialVoter(name, self._random.randbytes(8).hex())
+        disk = _Disk(None, BootstrapState(voter, config.cluster))
+        machine = self._machines[name] = _Machine(config, address, disk, self._features)
+        return machine
+
+    async def _run(self, machine: _Machine, scope: trio.CancelScope) -> None:
+        config, random = machine.config, Random(self._random.getrandbits(64))
+        try:
+            with scope:
+                async with background_tasks() as nursery:
+                    network = Transports(self._network, machine.address, config.datacenter, nursery)
+                    async with compose(
+                        config, machine.features, network, machine.disk, random=random
+                    ) as node:
+                        self.nodes[config.name] = node
+                        if self._application is not None:
+                            node.nursery.start_soon(self._application, node)
+                        await node.left.wait()
+        finally:
+            self.nodes.pop(config.name, None)
+            machine.scope = None
+            machine.ended.set()
+
+
+@asynccontextmanager
+async def open_cluster(
+    *features: Feature,
+    servers: int = 3,
+    clients: int = 1,
+    seed: int = 0,
+    configure: Configure = lambda config: config,
+    application: Callable[[RunningNode], Awaitable[object]] | None = None,
+) -> AsyncIterator[Cluster]:
+    """Run nodes with these features on a network in memory, from their first leader on.
+
+    Use trio's `MockClock` (pytest-trio: `autojump_clock`), so that timeouts take no time. While the
+    block lasts, `trio.to_thread.run_sync` calls its function directly.
+
+    Args:
+        features: those of every node.
+        servers: the number of servers that bootstrap the cluster; they are `s1`, `s2` and so on.
+        clients: the number of other members; they are `c1`, `c2` and so on.
+        seed: determines the random decisions of the nodes and of the network.
+        configure: takes the settings of a node, and returns those to use.
+        application: runs on each node after each of its starts, and is cancelled by a crash.
+
+    Raises:
+        AssertionError: two replicas differ, or a command, a query or a handler has raised an
+            unexpected exception, which is the cause. The error of a node ends the block too.
+
+    """
+    voters = [f"s{number + 1}" for number in range(servers)]
+    names = [*voters, *(f"c{number + 1}" for number in range(clients))]
+    with without_threads(), _raising_logged_faults():
+        async with background_tasks() as nursery:
+            cluster = Cluster(
+                nursery,
+                features,
+                voters,
+                random=Random(seed),
+                configure=configure,
+                application=application,
+            )
+            for name in names:
+                cluster.start_soon(name)
+            for name in names:
+                await cluster.start(name)
+            await _until(lambda: len(cluster.servers) == servers, "the cluster has not formed")
+            await cluster.leader()
+            nursery.start_soon(_keep_comparing, cluster)
+            yield cluster
+            cluster.compare()
+
+
+async def _keep_comparing(cluster: Cluster) -> None:
+    while True:
+        await trio.sleep(LOOK_SECONDS)
+        cluster.compare()
+
+
+async def _until(find: Callable[[], Any], problem: str) -> Any:
+    """Return the first true result of a function."""
+    deadline = trio.current_time() + WAIT_SECONDS_MAX
+    while not (found := find()):
+        if trio.current_time() > deadline:
+            raise AssertionError(f"{problem} after {WAIT_SECONDS_MAX:g} s")
+        await trio.sleep(LOOK_SECONDS)
+    return found
+
+
+@contextmanager
+def _raising_logged_faults() -> Iterator[None]:
+    """Fail for an exception that a node has logged and survived, such as that of a command."""
+    faults: list[logging.LogRecord] = []
+
+    def note(record: logging.LogRecord) -> bool:
+        if record.exc_info and record.levelno >= logging.ERROR:
+            faults.append(record)
+        return True
+
+    log = logging.getLogger("catalog")
+    log.addFilter(note)
+    try:
+        yield
+    finally:
+        log.removeFilter(note)
+        if faults and (cause := faults[0].exc_info):
+            raise AssertionError(f"{faults[0].getMessage()}: {cause[1]!r}") from cause[1]
