@@ -9,12 +9,13 @@ tasks or state of its own on each node also declares parts, which the node const
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import field, frozen
 
 from catalog.errors import ConfigError
 from catalog.limits import check_name
+from catalog.rpc.needs import UNRESTRICTED, Caller
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 from catalog.statistics import Gauge
 
@@ -23,9 +24,6 @@ if TYPE_CHECKING:
     from catalog.server import RunningServer
 
 P = TypeVar("P", bound="Part")
-
-MayRead: TypeAlias = Callable[[str, str], bool]
-"""Returns whether the caller may read a name (second argument) of a resource (first argument)."""
 
 
 class Part:
@@ -78,9 +76,9 @@ class Guard(Part):
         """Return the secret for this process's requests that have none; `own`: the node sent it."""
         return ""
 
-    async def reader(self, request: Request[Any]) -> MayRead:  # noqa: ARG002
-        """Return what a request's sender may read, for handlers that filter their own results."""
-        return lambda _resource, _name: True
+    async def caller(self, request: Request[Any]) -> Caller:  # noqa: ARG002
+        """Return a request's sender, for middleware that adds values of its own to a result."""
+        return UNRESTRICTED
 
 
 @frozen(eq=False)

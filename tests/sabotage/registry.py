@@ -224,7 +224,7 @@ def pushes_not_authorized(patch: pytest.MonkeyPatch) -> None:
     """A server pushes changes without checking the present permissions of their subscriber."""
     patch.setattr(
         "catalog.features.acl.authorizer.Authorizer._push",
-        lambda _, __, request, found: request.push(found),
+        lambda _, __, push, found: push(found),
     )
 
 

@@ -67,7 +67,8 @@ class Need:
 
 
 Needs: TypeAlias = Callable[[Any, Any], Iterable[Need]]
-"""Takes a request and the node that executes it, and returns the permissions for the request."""
+"""Returns the permissions for a request. It gets the request, and the `RunningServer` that executes
+it, or the `RunningNode` if an agent does."""
 
 
 def need(resource: str, access: Access, field: str = "", *, below: bool = False) -> Needs:

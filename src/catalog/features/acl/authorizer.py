@@ -1,7 +1,6 @@
 """Authorization: the only place that allows or denies requests.
 
-Each request is checked by the agent that executes it. `protected` wraps the methods that answer
-requests; without access control nothing is wrapped. The steps are always the same:
+Each request is checked by the agent that executes it. The steps are always the same:
 
 1. Find the caller by the token in the request.
 2. Compare the permissions that each part of the request declares with the caller's.
@@ -15,14 +14,14 @@ The authorizer knows no single request, command or result; see `catalog.rpc.need
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from hmac import compare_digest
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
-import quorum
+from catalog import RunningNode, RunningServer
 from catalog.errors import PermissionDenied, TokenNotFound
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import Audit
@@ -33,12 +32,14 @@ from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.rpc.needs import OPEN, READ, WRITE, Access, Caller, Need
+from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
-from catalog.store.query import Consistency
 from catalog.unchecked import replaced
 
 log = logging.getLogger("catalog")
+
+Place: TypeAlias = RunningNode | RunningServer
+"""The node or the server that executes a request; see `Needs`."""
 
 REPORT_SECONDS: Final = 60.0
 """Report-only mode logs the same denial again after this time."""
@@ -53,23 +54,21 @@ class Authorizer:
     """Checks the requests that an agent executes."""
 
     def __init__(
-        self,
-        resolver: Resolver,
-        tokens: AgentTokens,
-        node: str,
-        *,
-        audit: Audit,
-        report_only: bool = False,
+        self, node: RunningNode, resolver: Callable[[], Resolver], tokens: AgentTokens, audit: Audit
     ) -> None:
-        self.resolver = resolver
-        """A server replaces it once it has a replica."""
-        self.node = node
+        self.agent = node.name
         self.audit = audit
-        self.features: Mapping[type, str] = {}
-        """The name of the feature that declares each request and command."""
-        self.report_only = report_only
+        self.features = {
+            kind: feature.name
+            for feature in node.features
+            for kind in (*feature.commands, *feature.queries, *feature.requests)
+        }
+        """The name of the feature that declares each type of command and request."""
+        self.report_only = node.config.acl.report_only
+        self._resolver = resolver
+        """Returns the present resolver: a server gets a better one with its replica."""
         self._tokens = tokens
-        rules = Rule("agent", WRITE, node), Rule("node", READ, prefix=True)
+        rules = Rule("agent", WRITE, node.name), Rule("node", READ, prefix=True)
         self._recovery = Holder(
             replaced(ANONYMOUS, accessor="agent-recovery"),
             Permissions([("agent recovery", rules)], Access.DENY),
@@ -77,49 +76,27 @@ class Authorizer:
         self._reported: set[str] = set()
         self._reported_until = 0.0
 
-    def protected(
-        self,
-        handlers: Mapping[type[Request[Any]], Handler],
-        facts: Any,
-        server: quorum.Server | None = None,
-    ) -> Mapping[type[Request[Any]], Handler]:
-        """Return handlers that only answer what the caller may ask for.
+    async def caller(self, request: Request[Any]) -> CheckedCaller:
+        """Return the sender of a request; raise `TokenNotFound` if its token does not exist."""
+        return CheckedCaller(self, request, await self._holder(request))
 
-        Without a server, these are the handlers of an agent; it passes some requests on to servers,
-        which then decide.
-        """
-        here = tuple(Answerer) if server is not None else (Answerer.AGENT, Answerer.WAN)
-        return {
-            kind: handler
-            if kind.NEEDS is OPEN or kind.ANSWERER not in here
-            else partial(self._answer, handler, facts, server)
-            for kind, handler in handlers.items()
-        }
-
-    def protect(self, handler: Handler, facts: Any) -> Handler:
-        """Return a protected handler for reads that this agent answers in place of a server."""
-        return partial(self._answer, handler, facts, None)
-
-    async def _answer(
-        self, handler: Handler, facts: Any, server: quorum.Server | None, request: Request[Any]
-    ) -> Any:
-        if server is not None and not server.is_leader and _needs_leader(request):
-            raise quorum.NotLeader(server.leader)  # only the leader decides, and only once
-        caller = CheckedCaller(self, request, await self._holder(request))
-        parts = request.parts(facts)
+    async def answer(self, handler: Handler, place: Place, request: Request[Any]) -> Any:
+        """Answer a request as far as its sender may ask for it; else raise `PermissionDenied`."""
+        caller = await self.caller(request)
+        parts = request.parts(place)
         if caller.lacks(parts):  # the permission may just have been granted
             caller.holder = await self._holder(request, fresh=True)
-            parts = request.parts(facts)
+            parts = request.parts(place)
         denials = [caller.denial(*part) for part in parts]
         asked = replaced(request, caller=caller)
         if any(denials):
             return await asked.answer_denied(
-                denials, partial(self._execute, handler, facts, caller)
+                denials, partial(self._execute, handler, place, caller)
             )
-        return await self._execute(handler, facts, caller, asked)
+        return await self._execute(handler, place, caller, asked)
 
     async def _execute(
-        self, handler: Handler, facts: Any, caller: CheckedCaller, request: Request[Any]
+        self, handler: Handler, place: Place, caller: CheckedCaller, request: Request[Any]
     ) -> Any:
         """Answer a permitted request, without the parts that the caller may not read."""
         if isinstance(request, Streaming) and request.push is not None:
@@ -128,7 +105,7 @@ class Authorizer:
         result = await (self._wait(handler, request) if waits else handler(request))
         if waits or request.ANSWERER is Answerer.SERVER:
             before, caller.holder = caller.holder, await self._holder(request)
-            if caller.lacks(parts := request.parts(facts)):
+            if caller.lacks(parts := request.parts(place)):
                 for part in parts:
                     if error := caller.denial(*part):
                         raise error
@@ -136,20 +113,13 @@ class Authorizer:
                 caller.hidden = None  # the handler has filtered by the earlier permissions
                 result = await handler(replaced(request, wait=INTERVAL_SECONDS_MIN))
         if isinstance(request, ExecuteQuery) and result.value and result.value.query.token:
-            caller.holder = await self.resolver.find(result.value.query.token)
-        shown = caller.visible(result)
-        if caller.hidden and self.report_only:
-            self.report(request, str(_denied(caller.hidden, caller.holder)))
-        return shown
+            caller.holder = await self._resolver().find(result.value.query.token)
+        return caller.visible(result)
 
     async def _push(self, caller: CheckedCaller, push: Push, partial_result: object) -> None:
         """Pass on what the caller may read of a partial result, by its present permissions."""
         caller.holder = await self._holder(caller.request)
         await push(caller.visible(partial_result))
-
-    async def permissions(self, request: Request[Any]) -> Permissions:
-        """Return the permissions of a request's sender."""
-        return (await self._holder(request)).permissions
 
     async def _holder(self, request: Request[Any], *, fresh: bool = False) -> Holder:
         secret = request.acl_token or ANONYMOUS.secret
@@ -157,14 +127,14 @@ class Authorizer:
         if recovery and compare_digest(secret.encode(), recovery.encode()):
             return self._recovery
         try:
-            return await self.resolver.find(secret, fresh=fresh)
+            return await self._resolver().find(secret, fresh=fresh)
         except TokenNotFound:
             decision = "reported" if self.report_only else "denied"
             self.audit.write(request, None, (), decision)
             if not self.report_only:
                 raise
         self.report(request, "its token does not exist")
-        return await self.resolver.find(ANONYMOUS.secret)
+        return await self._resolver().find(ANONYMOUS.secret)
 
     async def _wait(self, handler: Handler, request: Request[Any]) -> Any:
         """Answer a request that may wait for a change; fail as soon as its token ends."""
@@ -172,7 +142,7 @@ class Authorizer:
             return await handler(request)
         with trio.CancelScope() as scope:
             secret = request.acl_token or ANONYMOUS.secret
-            with self.resolver.watching(secret, scope.cancel):
+            with self._resolver().watching(secret, scope.cancel):
                 return await handler(request)
         raise TokenNotFound(NOT_FOUND)
 
@@ -192,7 +162,7 @@ class CheckedCaller(Caller):
     """The sender of one request, with the permissions of its token; see `Caller`."""
 
     def __init__(self, authorizer: Authorizer, request: Request[Any], holder: Holder) -> None:
-        self.agent = authorizer.node
+        self.agent = authorizer.agent
         self.accessor = holder.token.accessor
         self.request = request
         self.holder = holder
@@ -220,6 +190,8 @@ class CheckedCaller(Caller):
         shown = self.holder.permissions.allows(resource, READ, name)
         if not shown and self.hidden is None:
             self.hidden = Need(resource, READ, name)
+            if self._authorizer.report_only:
+                self._authorizer.report(self.request, str(_denied(self.hidden, self.holder)))
         return shown or self._authorizer.report_only
 
     def reads_all(self, *resources: str) -> bool:
@@ -274,11 +246,6 @@ class CheckedCaller(Caller):
             else:
                 named.append(replaced(need, name=self._authorizer.features.get(type(subject), "")))
         return named
-
-
-def _needs_leader(request: Request[Any]) -> bool:
-    stale = getattr(request, "consistency", None) is Consistency.STALE
-    return request.ANSWERER is Answerer.LEADER and not stale
 
 
 def _denied(need: Need, holder: Holder) -> PermissionDenied:

@@ -5,23 +5,23 @@ Without access control the handlers stay as they are, and requests cost nothing 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from attrs import evolve
 
 from catalog import Guard, Handlers, RunningNode, RunningServer
-from catalog.feature import MayRead
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
-from catalog.features.acl.facts import LocalFacts, RegistryFacts
+from catalog.features.acl.facts import RegistryFacts
 from catalog.features.acl.requests import Authorize, ChangeAccess, ResolveToken
-from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver
+from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver, Resolver
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.values import SetToken, Token
-from catalog.features.local.registrar import Registrar
-from catalog.rpc.needs import OPEN, READ
-from catalog.rpc.request import Handler, Request, handlers_of
+from catalog.rpc.needs import OPEN, Caller
+from catalog.rpc.request import Answerer, Handler, Request, handlers_of
+from catalog.store.query import Consistency
 from catalog.unchecked import replaced
 
 
@@ -29,64 +29,54 @@ class AccessControl(Guard):
     """The tokens and decisions of an agent."""
 
     def __init__(self, node: RunningNode) -> None:
-        self.config = config = node.config
-        self.ask = node.relay
-        self.audit = node.enter(open_audit(config.acl))
-        self.tokens = AgentTokens(config.acl, config.data_dir, server=config.server)
-        self.authorizer = self._authorizer()
-        self._node = node
-
-    def _authorizer(self) -> Authorizer:
-        config, acl = self.config, self.config.acl
-        resolver = RemoteResolver(
-            self.ask,
-            datacenter=config.datacenter,
-            default=DEFAULTS[acl.default_policy],
-            primary=self.primary,
-        )
-        return Authorizer(
-            resolver, self.tokens, config.name, audit=self.audit, report_only=acl.report_only
-        )
-
-    @property
-    def primary(self) -> str:
+        config, acl = node.config, node.config.acl
+        self.tokens = AgentTokens(acl, config.data_dir, server=config.server)
+        self.primary = "" if acl.primary_datacenter == config.datacenter else acl.primary_datacenter
         """The other data centre that has the tokens; empty: this one has them."""
-        primary = self.config.acl.primary_datacenter
-        return "" if primary == self.config.datacenter else primary
+        self.remote = RemoteResolver(
+            node.relay, config.datacenter, DEFAULTS[acl.default_policy], self.primary
+        )
+        self.authorizer = Authorizer(node, self._resolver, self.tokens, node.enter(open_audit(acl)))
+        self._node = node
+        self._acl = acl
+
+    def _resolver(self) -> Resolver:
+        server = self._node.server
+        return self.remote if server is None else server.part(ServerGuard).resolver
 
     def set_report_only(self, *, enabled: bool) -> None:
         """Switch between logging denials and enforcing them."""
-        self.config = evolve(self.config, acl=evolve(self.config.acl, report_only=enabled))
+        self._acl = evolve(self._acl, report_only=enabled)
         self.authorizer.report_only = enabled
 
     @property
     def denies(self) -> bool:
         """See `Guard.denies`."""
-        return self.config.acl.denies
+        return self._acl.denies
 
     def token(self, *, own: bool) -> str:
         """See `Guard.token`."""
         if own:
-            return self.tokens.agent if self.config.acl.enabled else ""
+            return self.tokens.agent if self._acl.enabled else ""
         return self.tokens.default
 
-    async def reader(self, request: Request[Any]) -> MayRead:
-        """Return what a request's sender may read, for handlers that filter their own results."""
-        if not self.config.acl.enabled or self.authorizer.report_only:
-            return lambda _resource, _name: True
-        permissions = await self.authorizer.permissions(request)
-        return lambda resource, name: permissions.allows(resource, READ, name)
+    async def caller(self, request: Request[Any]) -> Caller:
+        """See `Guard.caller`."""
+        if not self._acl.enabled:
+            return await super().caller(request)
+        caller = await self.authorizer.caller(request)
+        caller.denial(request, ())  # for the audit log
+        return caller
 
     def handlers(self) -> Handlers:
         """See `Part.handlers`."""
-        return handlers_of(self.tokens) if self.config.acl.enabled else {}
+        return handlers_of(self.tokens) if self._acl.enabled else {}
 
     def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
         """See `Guard.protect`."""
-        if not self.config.acl.enabled or kind.NEEDS is OPEN:
+        if not self._acl.enabled or kind.NEEDS is OPEN:
             return handler
-        facts = LocalFacts(self.config.name, self._node.part(Registrar).local)
-        return self.authorizer.protect(handler, facts)
+        return partial(self.authorizer.answer, handler, self._node)
 
 
 class ServerGuard(Guard):
@@ -94,37 +84,46 @@ class ServerGuard(Guard):
 
     def __init__(self, server: RunningServer) -> None:
         self._server = server
-        self._control = control = server.node.part(AccessControl)
-        self.config = config = control.config
-        self.ask = control.ask
+        config, control = server.node.config, server.node.part(AccessControl)
+        self._acl = acl = config.acl
+        self._authorizer = control.authorizer
         self._primary = control.primary
         self._access = AccessServer(
-            server.replica, config.acl, datacenter=config.datacenter, directory=config.data_dir
+            server.replica, acl, datacenter=config.datacenter, directory=config.data_dir
         )
-        if config.acl.enabled and not self._primary:
-            control.authorizer.resolver = ReplicaResolver(
+        self.resolver: Resolver = (
+            control.remote
+            if control.primary
+            else ReplicaResolver(
                 server.replica,
                 datacenter=config.datacenter,
-                default=DEFAULTS[config.acl.default_policy],
-                initial=config.acl.initial_management,
+                default=DEFAULTS[acl.default_policy],
+                initial=acl.initial_management,
             )
+        )
 
     def handlers(self) -> Handlers:
         """See `Part.handlers`."""
-        return handlers_of(self._access) if self.config.acl.enabled else disabled()
+        return handlers_of(self._access) if self._acl.enabled else disabled()
 
     def protect(self, kind: type[Request[Any]], handler: Handler) -> Handler:
         """See `Guard.protect`."""
-        if not self.config.acl.enabled:
+        if not self._acl.enabled:
             return handler
         if self._primary and kind in MANAGED:
             return self._ask_primary
-        facts = RegistryFacts(self.config.name, self._server.db)
-        return self._control.authorizer.protected({kind: handler}, facts, self._server.raft)[kind]
+        return handler if kind.NEEDS is OPEN else partial(self._answer, handler)
+
+    async def _answer(self, handler: Handler, request: Request[Any]) -> Any:
+        stale = getattr(request, "consistency", None) is Consistency.STALE
+        if request.ANSWERER is Answerer.LEADER and not stale:
+            self._server.check_leader()  # only the leader decides, and only once
+        place: Any = RegistryFacts(self._server.node.name, self._server.db)
+        return await self._authorizer.answer(handler, place, request)
 
     async def run(self) -> None:
         """Maintain the tokens while this server leads."""
-        if self.config.acl.enabled:
+        if self._acl.enabled:
             await self._access.run()
 
     async def _ask_primary(self, request: Request[Any]) -> Any:
@@ -133,5 +132,5 @@ class ServerGuard(Guard):
             case ChangeAccess(SetToken(Token(local=True))):
                 raise ValueError(f"local tokens exist only in {self._primary}; nothing changed")
             case ResolveToken(valid_in="") | Authorize(valid_in=""):
-                request = replaced(request, valid_in=self.config.datacenter)
-        return await self.ask(replaced(request, datacenter=self._primary))
+                request = replaced(request, valid_in=self._server.node.config.datacenter)
+        return await self._server.node.relay(replaced(request, datacenter=self._primary))

@@ -25,10 +25,11 @@ class ForDns(Scoped):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
-        acl = self._access.config.acl
         token = self._access.tokens.dns
         answer: T = await self._inner.ask(replaced(request, acl_token=token) if token else request)
-        if not self._warned and ((acl.denies and not token) or getattr(answer, "filtered", False)):
+        if not self._warned and (
+            (self._access.denies and not token) or getattr(answer, "filtered", False)
+        ):
             self._warned = True
             log.warning(
                 "DNS finds only the nodes and services that its token may read; if names are "

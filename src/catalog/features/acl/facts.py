@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from catalog.features.local.registrations import NODE, LocalState
 from catalog.features.queries.values import PreparedQuery
 from catalog.features.services.values import Node
 from catalog.state.registry import Registry
@@ -42,35 +41,3 @@ class RegistryFacts:
         """See `Facts.describe`."""
         view = self.registry.tables.services.bare_node(node)
         return None if view is None else view.node
-
-
-@frozen
-class LocalFacts:
-    """Resolves IDs among an agent's local services."""
-
-    node: str
-    local: LocalState
-
-    def service(self, _node: str, service_id: str) -> str | None:
-        """See `Facts.service`."""
-        service = self.local.service(service_id)
-        return None if service is None else service.name
-
-    def check(self, _node: str, check_id: str) -> str | None:
-        """See `Facts.check`."""
-        if check_id not in self.local.states:
-            return None
-        owner = self.local.owner(check_id)
-        return "" if owner == NODE else self.service("", owner)
-
-    def session(self, _session_id: str) -> str | None:
-        """See `Facts.session`."""
-        return None
-
-    def query(self, _query_id: str) -> PreparedQuery | None:
-        """See `Facts.query`."""
-        return None
-
-    def describe(self, _node: str) -> Node | None:
-        """See `Facts.describe`."""
-        return None

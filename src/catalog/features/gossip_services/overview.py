@@ -8,11 +8,11 @@ from typing import Any
 import trio
 from attrs import define, evolve
 
+from catalog import Guard
 from catalog.cluster.members import KnownAgents
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.history.overview import failing_first, member_problems, summarize
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
-from catalog.features.history.server import Reader
 from catalog.features.services.checks import worst
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Handler
@@ -26,7 +26,7 @@ class MergedOverview:
     _agents: KnownAgents
     _servers: Handler | None
     """`None` in a cluster without servers."""
-    _reader: Reader
+    _guard: Guard
     _wall_clock: Callable[[], float]
 
     async def overview(self, request: Overview) -> Any:
@@ -46,7 +46,8 @@ class MergedOverview:
         return str(self._view.indexes.get(EVERYTHING, ""))
 
     async def _merged(self, report: OverviewReport, request: Overview) -> OverviewReport:
-        may_read, services = await self._reader(request), {one.name: one for one in report.services}
+        may_read = (await self._guard.caller(request)).may_read
+        services = {one.name: one for one in report.services}
         for name, instances in self._view.by_name.items():
             shown = [one for one in instances.values() if may_read("node", one.node.name)]
             if shown and may_read("service", name):
@@ -60,7 +61,7 @@ class MergedOverview:
         if self._servers is not None:
             return await self._servers(evolve(request, raft_only=True))
         await trio.sleep(request.patience)
-        may_read, nodes, problems = await self._reader(request), [], []
+        may_read, nodes, problems = (await self._guard.caller(request)).may_read, [], []
         for name, one in self._agents.known.items():
             if may_read("node", name):
                 own = member_problems(name, one.health)

@@ -9,12 +9,12 @@ last answer. Lists do fail, because a load balancer would drop every service tha
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
 import trio
 
+from catalog import Guard
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.gossip_services.results import FINDERS, union
@@ -39,20 +39,20 @@ NOTHING: Final[Reply[Any]] = Reply(None, 0, known_leader=False)
 
 
 class MergedReads:
-    """Answers `READS`; `servers` returns the Raft part, and `protect` applies access control."""
+    """Answers `READS`; `servers` returns the Raft part, and `guard` applies access control."""
 
     def __init__(
         self,
         view: GossipView,
         servers: Handler,
-        protect: Callable[[Handler], Handler],
+        guard: Guard,
         nursery: trio.Nursery,
         *,
         serverless: bool,
     ) -> None:
         self._view = view
         self._servers = servers
-        self._local = protect(self._find)
+        self._guard = guard
         self._nursery = nursery
         self._serverless = serverless
         self._remembered: dict[Lookup, tuple[float, Reply[Any]]] = {}
@@ -88,15 +88,16 @@ class MergedReads:
 
     async def _merged(self, request: Read[Any], raft: Reply[Any]) -> Reply[Any]:
         if type(request) is GossipServices and not self._view.by_name:
-            return await self._find(request)  # there is nothing to protect
-        local = await self._local(request)
+            return self._find(request)  # there is nothing to protect
+        caller = await self._guard.caller(request)
+        local = self._find(replaced(request, caller=caller)).visible_to(caller)
         index = raft.index + local.index
         value = union(raft.value, local.value, near=getattr(request, "near", ""))
         if isinstance(request, Lookup):
             value = replaced(value.select(healthy=request.healthy, tag=request.tag), index=index)
         return replaced(raft, value=value, index=index, filtered=raft.filtered or local.filtered)
 
-    async def _find(self, request: Read[Any]) -> Reply[Any]:
+    def _find(self, request: Read[Any]) -> Reply[Any]:
         view = self._view
         index = view.indexes.get(_topic_of(request), 1)
         if type(request) is GossipServices:

@@ -32,16 +32,13 @@ class GossipReplication(Publishing):
         merged: Handler
         if kind in READS:
             merged = MergedReads(
-                view,
-                route,
-                lambda handler: node.guard.protect(kind, handler),
-                node.nursery,
-                serverless=self._serverless,
+                view, route, node.guard, node.nursery, serverless=self._serverless
             ).read
         elif kind is Overview:
             servers = None if self._serverless else route
-            reader = node.guard.reader
-            merged = MergedOverview(view, node.agents, servers, reader, node.wall_clock).overview
+            merged = MergedOverview(
+                view, node.agents, servers, node.guard, node.wall_clock
+            ).overview
         else:
             return route
         return lambda request: route(request) if node.is_elsewhere(request) else merged(request)

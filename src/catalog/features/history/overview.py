@@ -14,14 +14,14 @@ from attrs import Factory, define, evolve
 from catalog import Part, RunningServer
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import MemberHealth
-from catalog.feature import MayRead
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
-from catalog.features.history.server import Reader, is_visible, reader_of
+from catalog.features.history.server import MayRead, is_visible
 from catalog.features.history.values import HistoryEvent, HistoryKind, Problem
 from catalog.features.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import tags_of
 from catalog.features.services.values import Instance, NodeView
+from catalog.rpc.needs import READ, Need
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
 from quorumkit.nursery import background_tasks
@@ -40,7 +40,6 @@ class OverviewServer(Part):
 
     _replica: Replica
     _agents: KnownAgents
-    _reader: Reader
     _wall_clock: Callable[[], float]
     _outage: Callable[[], str]
     """Describes why there is no leader."""
@@ -53,7 +52,7 @@ class OverviewServer(Part):
     def of(cls, server: RunningServer) -> OverviewServer:
         """Return the part for a server."""
         node = server.node
-        return cls(server.replica, node.agents, reader_of(node), node.wall_clock, server.outage)
+        return cls(server.replica, node.agents, node.wall_clock, server.outage)
 
     @answers(Overview)
     async def overview(self, request: Overview) -> OverviewReport:
@@ -61,7 +60,7 @@ class OverviewServer(Part):
         await self._replica.prepare_subscriber(new=False)
         with trio.move_on_after(request.wait):
             await self._wait_unlike(request.unlike)
-        may_read, now = await self._reader(request), round(self._wall_clock() * 1000)
+        may_read, now = request.caller.may_read, round(self._wall_clock() * 1000)
         server, tables = self._replica.server, self._replica.registry.tables
         problems, nodes, hidden = [], [], set()
         if server.leader is None:
@@ -94,7 +93,7 @@ class OverviewServer(Part):
             tuple(problems),
             tuple(islice(events, EVENTS_SHOWN)),
             next(reversed(tables.timeline.events[HistoryKind.RAFT]), None),
-            operator=may_read("operator", ""),
+            operator=request.caller.may(Need("operator", READ)),
         )
         return failing_first(report)
 

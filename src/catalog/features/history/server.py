@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from datetime import UTC, datetime
 from itertools import islice
 from math import inf
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
 from attrs import define
 
-from catalog import Part, RunningNode, RunningServer
+from catalog import Part, RunningServer
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
-from catalog.feature import MayRead
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -30,7 +29,7 @@ from catalog.features.history.values import (
 )
 from catalog.features.sessions.expiry import Expiry
 from catalog.rpc.codec import encode
-from catalog.rpc.request import Request, answers
+from catalog.rpc.request import answers
 from catalog.store.query import Reply
 from catalog.store.replica import Replica
 from catalog.unchecked import replaced
@@ -40,14 +39,9 @@ LOOK_SECONDS: Final = 1.0
 CLOCK_STEP_SECONDS: Final = 2.0
 """The leader records its clock again after it has jumped by this much."""
 
-Reader: TypeAlias = Callable[[Request[Any]], Awaitable[MayRead]]
-"""Returns the permissions of a request's sender. Results are filtered before they are counted or
-cut, because numbers would reveal hidden items."""
-
-
-def reader_of(node: RunningNode) -> Reader:
-    """Return a function that asks the node's guard, which exists once all parts do."""
-    return lambda request: node.guard.reader(request)  # noqa: PLW0108
+MayRead: TypeAlias = Callable[[str, str], bool]
+"""See `Caller.may_read`. Results are filtered before they are counted or cut, because numbers would
+reveal hidden items."""
 
 
 def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
@@ -69,7 +63,6 @@ class HistoryServer(Part):
 
     _replica: Replica
     _expiry: Expiry
-    _reader: Reader
     _wall_clock: Callable[[], float]
     _clock_offset: float = inf
     """The time of day minus trio's time, when it was last recorded."""
@@ -77,9 +70,7 @@ class HistoryServer(Part):
     @classmethod
     def of(cls, server: RunningServer) -> HistoryServer:
         """Return the part for a server."""
-        return cls(
-            server.replica, server.part(Expiry), reader_of(server.node), server.node.wall_clock
-        )
+        return cls(server.replica, server.part(Expiry), server.node.wall_clock)
 
     async def run(self) -> None:
         """Record this server's elections and changes of the configuration, until cancelled."""
@@ -119,7 +110,7 @@ class HistoryServer(Part):
     async def history(self, request: History) -> Reply[tuple[HistoryEvent, ...]]:
         """Return the latest events, after waiting for any new one if the request asks for that."""
         reply = await self._replica.read(request)
-        may_read, search = await self._reader(request), request.search.lower()
+        may_read, search = request.caller.may_read, request.search.lower()
         found = (
             one
             for one in self._replica.registry.tables.timeline.latest()
@@ -135,7 +126,7 @@ class HistoryServer(Part):
     async def instances_at(self, request: InstancesAt) -> Reply[tuple[PastInstance, ...]]:
         """Return the instances at an earlier time."""
         reply = await self._replica.read(request)
-        may_read, tables = await self._reader(request), self._replica.registry.tables
+        may_read, tables = request.caller.may_read, self._replica.registry.tables
         if request.time_ms < tables.timeline.complete_ms:
             begin = datetime.fromtimestamp(tables.timeline.complete_ms // 1000 + 1, UTC)
             raise ValueError(
@@ -156,7 +147,7 @@ class HistoryServer(Part):
     async def locks(self, request: LockHolders) -> tuple[LockHolder, ...]:
         """Return the held locks with their times."""
         await self._lead()
-        may_read = await self._reader(request)
+        may_read = request.caller.may_read
         remaining, tables = await self._expiry.remaining(), self._replica.registry.tables
         found = []
         for session in tables.sessions.sessions():

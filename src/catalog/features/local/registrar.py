@@ -19,6 +19,7 @@ from catalog.features.local.cached import LookupCache
 from catalog.features.local.checks import CheckRunner
 from catalog.features.local.persistence import open_registration_files
 from catalog.features.local.registrations import NODE, LocalState
+from catalog.features.local.requests import Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import node_of
@@ -34,7 +35,7 @@ class Publishing(Part, ABC):
         """Return the publisher of these registrations."""
 
 
-class Registrar(Part):
+class Registrar(Registrations):
     """The services and checks that are registered with this agent."""
 
     def __init__(self, node: RunningNode) -> None:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog import Part
 from catalog.features.acl.commands import of_service
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.credentials import public_check
@@ -23,28 +24,48 @@ from catalog.limits import (
 from catalog.rpc.needs import FILTERED, READ, WRITE, Caller, Need
 from catalog.rpc.request import Answerer, Request, request
 
+if TYPE_CHECKING:
+    from catalog import RunningNode
+    from catalog.features.local.registrations import LocalState
 
-def _needs_to_register(request: Register, facts: Any) -> list[Need]:
+
+class Registrations(Part):
+    """The part in which the permissions for these requests look up IDs."""
+
+    local: LocalState
+
+
+def _name_of(node: RunningNode, service_id: str) -> str | None:
+    """Return the name of a service; empty for the node itself, and `None` for an unknown ID."""
+    if not service_id:
+        return ""
+    service = node.part(Registrations).local.service(service_id)
+    return None if service is None else service.name
+
+
+def _needs_to_register(request: Register, node: RunningNode) -> list[Need]:
     """Return the needs for the new name, and for the one that the service had before."""
-    before = facts.service(facts.node, request.service.id)
+    before = _name_of(node, request.service.id)
     names = dict.fromkeys((request.service.name, before or request.service.name))
     return [Need("service", WRITE, name) for name in names]
 
 
-def _needs_of_service(request: Any, facts: Any, *, remove: bool = False) -> tuple[Need, ...]:
+def _needs_of_service(request: Any, node: RunningNode, *, remove: bool = False) -> tuple[Need, ...]:
     """Return the need to change a service, or the node; without the service there is none."""
-    name = facts.service(facts.node, request.service_id) if request.service_id else ""
-    return () if name is None else of_service(facts.node, name, remove=remove)
+    name = _name_of(node, request.service_id)
+    return () if name is None else of_service(node.name, name, remove=remove)
 
 
-def _needs_of_check(request: Any, facts: Any) -> tuple[Need, ...]:
-    name = facts.check(facts.node, request.check_id)
-    return () if name is None else of_service(facts.node, name)
+def _needs_of_check(request: Any, node: RunningNode) -> tuple[Need, ...]:
+    local = node.part(Registrations).local
+    if request.check_id not in local.states:
+        return ()
+    return of_service(node.name, _name_of(node, local.owner(request.check_id)))
 
 
-def _needs_to_read(request: LocalService, facts: Any) -> tuple[Need, ...]:
-    name = facts.service(facts.node, request.service_id)
-    return () if name is None else (Need("service", READ, name),)
+def _needs_to_read(request: LocalService, node: RunningNode) -> tuple[Need, ...]:
+    name = _name_of(node, request.service_id)
+    return (Need("service", READ, name),) if name else ()
 
 
 CHANGE_SERVICE: Final = _needs_of_service
