@@ -43,11 +43,14 @@ from quorum.errors import WrongDirectory as WrongDirectory
 from quorum.machine.commands import NOW as NOW
 from quorum.machine.commands import Moment as Moment
 from quorum.machine.commands import command as command
+from quorum.machine.commands import encode as encode
 from quorum.machine.expiring import Expiring as Expiring
+from quorum.machine.migrations import migration as migration
 from quorum.machine.replicated_object import Replicated as Replicated
 from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
 from quorum.machine.state_machine import Failed as Failed
+from quorum.machine.state_machine import Migrates as Migrates
 from quorum.machine.state_machine import NoticesRecovery as NoticesRecovery
 from quorum.machine.state_machine import RestoresInChunks as RestoresInChunks
 from quorum.machine.state_machine import SnapshotData as SnapshotData

@@ -6,7 +6,7 @@ gets an error if that changes them. Results are serialized in the same way.
 
 Logs outlive releases, so names must be stable. A new command or argument has a version, and is
 refused until the cluster has switched to it (`Server.upgrade`). So no server receives a command
-that it does not support.
+that it does not support. New fields need no version; see `quorum.machine.schema_in_force`.
 """
 
 from __future__ import annotations
@@ -33,9 +33,11 @@ from quorum.errors import AppliedWithoutResult, ConfigError
 from quorum.machine.conversion import TYPES_ADVICE, Form
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.object_graph import SCALARS, difference, is_deeper
+from quorum.machine.schema import Schema
 from quorum.machine.shared_objects import share, shared_places
 from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import WithoutResult
+from quorum.machine.translation import Translator
 
 P = ParamSpec("P")
 F = TypeVar("F", bound=Callable[..., Any])
@@ -77,6 +79,10 @@ class Moment:
 
 NOW: Final = Moment()
 """The default value for `Moment` parameters."""
+
+
+class NotUpgraded(ValueError):
+    """A call needs a higher version than the cluster uses, as far as this server knows."""
 
 
 class Command:
@@ -135,6 +141,25 @@ class Command:
     def _result(self) -> Form:
         return self._form("return")
 
+    @property
+    def parameters(self) -> set[str]:
+        """The names of the arguments that a caller may give."""
+        return set(self._forms)
+
+    @cached_property
+    def arguments_schema(self) -> Schema:
+        """The schema of the arguments, as a record."""
+        return Schema.of_arguments(self._signature, self._hints)
+
+    @cached_property
+    def result_schema(self) -> Schema:
+        """The schema of the result."""
+        return Schema.of_type(self._hints.get("return", Any))
+
+    @cached_property
+    def _encoded_schema(self) -> bytes:
+        return cbor2.dumps(self.arguments_schema.to_plain())
+
     def _form(self, name: str) -> Form:
         kind = self._hints.get(name, Any)
         try:
@@ -152,8 +177,23 @@ class Command:
         self, path: Path, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bytes:
         """Encode a call with these arguments, for a cluster at this version."""
+        return cbor2.dumps([self.name_at(path), self.plain_arguments(version, args, kwargs)])
+
+    def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode a client's call, with the schema that a server of an older release needs."""
+        plain = self.plain_arguments(self.version, args, kwargs)
+        return cbor2.dumps([self.name_at(path), plain, self._encoded_schema])
+
+    def name_at(self, path: Path) -> str:
+        """Return the name in the log, if this is a command of the part at this path."""
+        return ".".join((*path, self.name))
+
+    def plain_arguments(
+        self, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Check and convert the arguments of a call, for a cluster at this version."""
         if version < self.since:
-            raise ValueError(_too_new(str(self), self.since, version))
+            raise NotUpgraded(_too_new(str(self), self.since, version))
         try:
             given = self._signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -163,10 +203,10 @@ class Command:
         for name, since in self.added.items():
             default = self._signature.parameters[name].default
             if version < since and arguments.pop(name) != default:
-                raise ValueError(_too_new(f"`{name}` of {self}", since, version))
-        return self._pack(path, arguments)
+                raise NotUpgraded(_too_new(f"`{name}` of {self}", since, version))
+        return self._pack(arguments)
 
-    def _pack(self, path: Path, arguments: dict[str, Any]) -> bytes:
+    def _pack(self, arguments: dict[str, Any]) -> dict[str, Any]:
         forms, shared = self._forms, self._shared_places(arguments)
         for name, value in arguments.items():
             try:
@@ -185,7 +225,7 @@ class Command:
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}
         if shared:
             plain[_SHARED] = shared
-        return cbor2.dumps([".".join((*path, self.name)), plain])
+        return plain
 
     def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
         if SCALARS.issuperset(map(type, arguments.values())):
@@ -198,14 +238,27 @@ class Command:
     def decode_result(self, data: bytes) -> Any:
         """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
         try:
-            return self._result.typed(cbor2.loads(data))
+            return self._typed_result(cbor2.loads(data))
         except Exception as error:
             raise AppliedWithoutResult(
                 f"{self} was applied, but its result does not match its return annotation, "
                 f"{error!r:.200}: correct the annotation, or the method"
             ) from error
 
+    def _typed_result(self, plain: Any) -> Any:
+        try:
+            return self._result.typed(plain)
+        except Exception:  # noqa: BLE001 - a newer release may have added fields
+            return self._result.typed(Translator(None, self.result_schema).translate(plain))
+
     # The state machine's side.
+
+    def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
+        """Decode the arguments that `encode_request` has encoded, in any release."""
+        if schema is not None and schema != self._encoded_schema:
+            theirs = Schema.from_plain(cbor2.loads(schema))
+            plain = Translator(theirs, self.arguments_schema).translate(plain)
+        return self.arguments(plain)
 
     def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
         """Decode the arguments of a logged command; missing ones keep their defaults."""
@@ -232,8 +285,7 @@ class Command:
 def _too_new(what: str, since: int, version: int) -> str:
     return (
         f"{what} was added in version {since}, the cluster uses version {version}; nothing was "
-        f"written: once all servers run this release, call `await server.upgrade({since})` at the "
-        "leader"
+        f"written: once all servers run this release, call `await server.upgrade({since})`"
     )
 
 
@@ -266,8 +318,8 @@ def command(
         added: the version that added each later argument. Until the cluster uses that version, only
             the argument's default is accepted. Older entries use the default too, so never change
             it.
-        changed: the newest version that changed the method's behaviour. The method must check
-            `Moment.version`.
+        changed: the newest version that changed the method's behaviour, or that added a field or an
+            enum member to its types. For a new behaviour the method must check `Moment.version`.
 
     Raises:
         TypeError: it is async or a generator, or its arguments cannot be passed by name.

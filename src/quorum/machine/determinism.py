@@ -23,6 +23,7 @@ from quorum.machine.state_machine import (
     StateMachine,
     check_methods,
     machine_version,
+    migrate_machine,
     prepare_restore,
     restore_bytes,
     snapshot_bytes,
@@ -97,6 +98,10 @@ class Checked:
     def after_recovery(self, index: Index, stamp: int) -> None:
         """See `NoticesRecovery`."""
         tell_recovery(self.machine, index, stamp)
+
+    def migrate(self, version: int) -> None:
+        """See `Migrates`."""
+        migrate_machine(self.machine, version)
 
     def snapshot(self) -> SnapshotData:
         """Return the wrapped machine's snapshot unchanged, so checks can be turned on and off."""

@@ -16,9 +16,12 @@ from quorum.machine.child_process import chunks_from_child
 from quorum.machine.conversion import Form
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.object_graph import difference, field_names, has_more_values
+from quorum.machine.schema import Schema
+from quorum.machine.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.machine.shared_objects import name_of, share, shared_places
 from quorum.machine.simple_types import filled
 from quorum.machine.state_machine import SnapshotData
+from quorum.machine.translation import Untranslatable
 
 STATE_DEPTH_MAX: Final = 200
 """Levels of nesting in a state. Deeper ones come too close to Python's recursion limit."""
@@ -26,11 +29,17 @@ STATE_DEPTH_MAX: Final = 200
 INLINE_VALUES_MAX: Final = 4000
 """A state of more values is serialized in a child process, so that the event loop goes on."""
 
+_SCHEMA_KEY: Final = ""
+"""The key of the schema in force among the fields of a snapshot. No field has this name."""
+
+_WRITER_KEY: Final = "?"
+"""The key of the writer's own schema, which stands in while the cluster has recorded none."""
+
 
 class ObjectSnapshots:
     """Writes and reads the snapshots of one class."""
 
-    def __init__(self, state: object, annotation: Any) -> None:
+    def __init__(self, state: object, annotation: Any, commands: Schemas) -> None:
         """Raise `ConfigError`, with the field's name, if a snapshot cannot hold this object."""
         self._name = type(state).__name__
         self._fields: dict[str, Form] = {}
@@ -43,25 +52,40 @@ class ObjectSnapshots:
                 self._fields[name] = Form(filled(hint, held))
             place = ""
             self._form = Form(annotation)
-            self._verified(state)
+            self.schemas = {STATE: Schema.of_type(annotation), **commands}
+            """The schemas of this release: that of the state, and those of the commands."""
+            self._verified(state, None)
         except Exception as error:  # noqa: BLE001 - reported as a ConfigError
             raise ConfigError(
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
             ) from None
 
-    def encode(self, state: object) -> bytes:
-        """Return the object's fields by name, without verifying them."""
-        return _dumps(self._form.plain(state))
+    def encode(self, state: object, schema: SchemaInForce | None, *, strict: bool = False) -> bytes:
+        """Return the object's fields by name and the schema in force, without verifying them.
 
-    def take(self, state: object) -> SnapshotData:
+        If the state does not fit that schema, `strict` raises `Untranslatable`. Otherwise it is
+        written in full, which only this release can read.
+        """
+        plain = self._form.plain(state)
+        if schema is None:
+            return _dumps({**plain, _WRITER_KEY: encode_schemas({STATE: self.schemas[STATE]})})
+        try:
+            plain = schema.write(STATE, plain)
+        except Untranslatable:
+            if strict:
+                raise
+        return _dumps({**plain, _SCHEMA_KEY: schema.data})
+
+    def take(self, state: object, schema: SchemaInForce | None, *, strict: bool) -> SnapshotData:
         """Return a verified snapshot. This call, or its chunks, raise `ValueError` otherwise."""
+        make = partial(self._verified, state, schema, strict=strict)
         if hasattr(os, "fork") and has_more_values(state, INLINE_VALUES_MAX):
             with suppress(OSError):  # to block is better than to let the log grow for ever
-                return chunks_from_child(partial(self._verified, state))
-        return self._verified(state)
+                return chunks_from_child(make)
+        return make()
 
-    def read(self, chunks: Iterator[bytes]) -> Any:
-        """Return the object in a snapshot; raise `MachineTooOld` if it does not fit the class."""
+    def read(self, chunks: Iterator[bytes]) -> tuple[Any, SchemaInForce | None]:
+        """Return the object in a snapshot and the schema in force, or raise `MachineTooOld`."""
         data = b"".join(chunks)
         try:
             return self._decode(data)
@@ -73,19 +97,32 @@ class ObjectSnapshots:
                 f"fields their old names and types back, and new ones a default"
             ) from error
 
-    def _decode(self, data: bytes) -> Any:
+    def _decode(self, data: bytes) -> tuple[Any, SchemaInForce | None]:
         """Read the object's fields, and after them the places of its shared objects, if any."""
         with _Interruptible(data) as source:
-            state = self._form.typed(cbor2.load(source))
+            plain, schema = cbor2.load(source), None
+            if _SCHEMA_KEY in plain:
+                schema = SchemaInForce(plain.pop(_SCHEMA_KEY), self.schemas)
+                plain = schema.read(STATE, plain)
+            elif _WRITER_KEY in plain:
+                plain = SchemaInForce(plain.pop(_WRITER_KEY), self.schemas).read(STATE, plain)
+            state = self._form.typed(plain)
             if source.tell() < len(data):
                 share(state, cbor2.load(source))
-        return state
+        return state, schema
 
-    def _verified(self, state: object) -> bytes:
+    def _verified(
+        self, state: object, schema: SchemaInForce | None, *, strict: bool = False
+    ) -> bytes:
         shared = shared_places(state)
         try:
-            data = self.encode(state) + (_dumps(shared) if shared else b"")
-            copy = self._decode(data)
+            data = self.encode(state, schema, strict=strict) + (_dumps(shared) if shared else b"")
+            copy, _ = self._decode(data)
+        except Untranslatable as error:
+            raise ValueError(
+                f"the older release could not read {error}: before the upgrade, commands must not "
+                f"change new fields (see `changed` of `quorum.command`)"
+            ) from None
         except Exception as error:
             place = self._failing_field(state)
             raise ValueError(f"{place} cannot be serialized and read back: {error}") from error

@@ -17,15 +17,20 @@ number takes a `Moment`.
 **The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
 commands of its own is a part of the machine: in the log they are called `field.command`.
 
+**Releases.** Until an upgrade, everything is written in the schema that the cluster has recorded
+(see `quorum.machine.schema_in_force`). An upgrade calls the methods marked with `@migration`.
+
 **An unknown command, argument or field** stops the server, because skipping it would make this
 replica diverge.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
+from math import inf
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, get_args, get_origin
 
@@ -33,11 +38,22 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
-from quorum.machine.commands import ARGUMENT_DEPTH_MAX, Command, Moment, Path, command_of, marked
+from quorum.machine.commands import (
+    ARGUMENT_DEPTH_MAX,
+    Command,
+    Moment,
+    NotUpgraded,
+    Path,
+    command_of,
+    marked,
+)
 from quorum.machine.local_errors import describe, raise_if_local
+from quorum.machine.migrations import migrations_of
 from quorum.machine.object_graph import field_names
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
+from quorum.machine.schema_in_force import SchemaInForce, encode_schemas, result_key
 from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
+from quorum.machine.translation import Untranslatable
 
 S = TypeVar("S")
 
@@ -48,8 +64,8 @@ _ENVELOPE_DEPTH = 8
 class Replicated(Generic[S]):
     """A `StateMachine` that applies commands by calling the methods of an object."""
 
-    def __init__(self, state: S) -> None:
-        """Wrap an object in its initial state.
+    def __init__(self, state: S, *, call_bytes_max: float = inf) -> None:
+        """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
 
         Raises:
             ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
@@ -64,14 +80,42 @@ class Replicated(Generic[S]):
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
         self.in_force = 1
         """The cluster's version at the last applied entry."""
-        self._snapshots = ObjectSnapshots(state, _generic_class(state))
+        self.schema: SchemaInForce | None = None
+        """The schema that the cluster has recorded; None before the version's first command."""
+        self._call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), _generic_class(state))
         if not self._commands:
             raise ConfigError(
                 f"{type(state).__name__} has no commands: mark methods with `@command`"
             )
-        for _, command in self._commands.values():
+        schemas = {}
+        for name, (_, command) in self._commands.items():
             command.check()
+            schemas[name] = command.arguments_schema
+            schemas[result_key(name)] = command.result_schema
+        self._snapshots = ObjectSnapshots(state, _generic_class(state), schemas)
+        self.schemas = self._snapshots.schemas
+        """The schemas of this release."""
+        self.migrations = list(_migrations(state, ()))
+        """The version, path and method of each migration, in the order in which they run."""
+
+    def encode_call(
+        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> bytes:
+        """Encode a call that every server can apply, or raise `NotUpgraded`.
+
+        While `schema` is None, that is true only if this machine is up to date.
+        """
+        name, plain = command.name_at(path), command.plain_arguments(self.in_force, args, kwargs)
+        if self.schema is None:
+            first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
+            return first if len(first) <= self._call_bytes_max else cbor2.dumps([name, plain])
+        if name not in self.schema:
+            raise self._not_upgraded(str(command), "since")
+        try:
+            return cbor2.dumps([name, self.schema.write(name, plain)])
+        except Untranslatable as error:
+            raise self._not_upgraded(f"{error} for {command}", "changed") from None
 
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
         """Return the command for `method` of the object at this field path.
@@ -100,6 +144,11 @@ class Replicated(Generic[S]):
         return self._commands[name]
 
     @property
+    def command_names(self) -> set[str]:
+        """The names of all commands in the log."""
+        return set(self._commands)
+
+    @property
     def paths(self) -> list[Path]:
         """The paths of the object itself and of all its parts that have commands."""
         return sorted({(), *(path for path, _ in self._commands.values())})
@@ -113,12 +162,20 @@ class Replicated(Generic[S]):
 
     @property
     def version(self) -> int:
-        """See `Versioned`: the highest version that any command declares."""
-        return max(command.version for _, command in self._commands.values())
+        """See `Versioned`: the highest version that a command or a migration declares."""
+        versions = [command.version for _, command in self._commands.values()]
+        return max(versions + [version for version, _, _ in self.migrations])
 
     def upgrade(self, version: int) -> None:
-        """See `Versioned`."""
-        self.in_force = version
+        """See `Versioned`. The next command records the schema of the new version."""
+        if version != self.in_force:
+            self.in_force, self.schema = version, None
+
+    def migrate(self, version: int) -> None:
+        """See `Migrates`."""
+        for due, path, method in self.migrations:
+            if due == version:
+                method(part_of(self.state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
         """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of its parts."""
@@ -136,28 +193,58 @@ class Replicated(Generic[S]):
 
     def snapshot(self) -> SnapshotData:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
-        return self._snapshots.take(self.state)
+        # A release without a higher version would wait for ever for the upgrade.
+        return self._snapshots.take(self.state, self.schema, strict=self.version > self.in_force)
 
     def encode_state(self) -> bytes:
         """Return the bytes of a snapshot at once, and without verifying them."""
-        return self._snapshots.encode(self.state)
+        return self._snapshots.encode(self.state, self.schema)
 
     def restore(self, snapshot: bytes) -> None:
         """Replace the object with one that is decoded from a snapshot."""
-        self.state = self._snapshots.read(iter((snapshot,)))
+        self.restore_chunks(iter((snapshot,)))()
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """See `RestoresInChunks`."""
-        return partial(setattr, self, "state", self._snapshots.read(chunks))
+        return partial(self._install, *self._snapshots.read(chunks))
 
     # Helpers.
 
+    def _install(self, state: S, schema: SchemaInForce | None) -> None:
+        self.state, self.schema = state, schema
+
+    def _not_upgraded(self, what: str, keyword: str) -> NotUpgraded:
+        version = max(self.version, self.in_force + 1)
+        declare = "" if version == self.version else f"write `@command({keyword}={version})`, and "
+        return NotUpgraded(
+            f"{what} is new in this release, and the cluster uses version {self.in_force}; nothing "
+            f"was written: {declare}once all servers run this release, call "
+            f"`await server.upgrade({version})`"
+        )
+
+    def _record_schema(self, data: bytes) -> SchemaInForce:
+        """Return the schema that a command carries. The first one of a version is recorded."""
+        schema = SchemaInForce(data, self.schemas)
+        self.schema = self.schema or schema
+        return schema
+
+    def _encode_result(self, name: str, command: Command, result: Any) -> bytes | WithoutResult:
+        """Encode a result in the schema in force if possible, since sessions store it."""
+        data = command.encode_result(result)
+        if self.schema is not None and not self.schema.is_own and isinstance(data, bytes):
+            with suppress(Untranslatable):
+                return cbor2.dumps(self.schema.write(result_key(name), cbor2.loads(data)))
+        return data
+
     def _apply(self, payload: bytes, moment: Moment) -> bytes | Failed | WithoutResult:
         try:
-            name, plain = cbor2.loads(payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH)
+            name, plain, *carried = cbor2.loads(
+                payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
+            )
+            schema = self._record_schema(*carried) if carried else self.schema
         except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
             raise_if_local(error)
-            name = plain = None
+            name = plain = schema = None
         if not (isinstance(name, str) and isinstance(plain, dict)):
             return Failed(
                 "this is not an encoded method call, nothing was applied: use `Replica.do`"
@@ -172,7 +259,7 @@ class Replicated(Generic[S]):
             )
         path, command = known
         try:
-            arguments = command.arguments(plain)
+            arguments = command.arguments(plain if schema is None else schema.read(name, plain))
         except Exception as error:
             raise_if_local(error)
             raise MachineTooOld(
@@ -188,7 +275,7 @@ class Replicated(Generic[S]):
             result = Context().run(command.method, part_of(self.state, path), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
             return Failed(describe(error))
-        return command.encode_result(result)
+        return self._encode_result(name, command, result)
 
 
 def part_of(state: Any, path: Path) -> Any:
@@ -229,3 +316,11 @@ def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Pat
         if _has_fields(part):
             found |= _commands(part, (*path, name), hint)
     return found
+
+
+def _migrations(state: object, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:
+    """Yield the migrations of an object's parts, and then its own."""
+    for name in field_names(state.__class__) or ():
+        yield from _migrations(getattr(state, name), (*path, name))
+    for version, method in migrations_of(type(state)) if _has_fields(state) else ():
+        yield version, path, method

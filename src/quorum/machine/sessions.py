@@ -51,6 +51,7 @@ from quorum.machine.state_machine import (
     WithoutResult,
     check_methods,
     machine_version,
+    migrate_machine,
     prepare_restore,
     tell_recovery,
     upgrade_machine,
@@ -191,6 +192,10 @@ class Sessions:
         self._sessions.clear()
         self._deadlines.clear()
         tell_recovery(self.machine, index, stamp)
+
+    def migrate(self, version: int) -> None:
+        """See `Migrates`."""
+        migrate_machine(self.machine, version)
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""

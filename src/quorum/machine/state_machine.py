@@ -11,7 +11,8 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeAlias, runtime_checkable
+from logging import WARNING
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import frozen
 
@@ -23,10 +24,14 @@ from quorum.errors import (
     MachineTooOld,
     SessionExpired,
 )
+from quorum.log import log_event
 from quorum.machine.local_errors import describe
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
+
+VERSIONS_MAX: Final = 10_000
+"""The highest version that a machine may declare, since an upgrade passes through each one."""
 
 
 class StateMachine(Protocol):
@@ -87,9 +92,22 @@ class Versioned(Protocol):
     def upgrade(self, version: int) -> None:
         """Switch to the behaviour of this version. A new state machine starts at version 1.
 
-        Called at the same entry on every replica, and before `restore` with the version at which
-        the snapshot was taken; possibly with the current version. It may change the state
-        deterministically, like a command.
+        Called at the same entry on every replica, once for each version. It is also called before
+        `restore`, with the version of the snapshot. So it should only select the rules: change the
+        state in `Migrates.migrate`.
+        """
+        ...
+
+
+@runtime_checkable
+class Migrates(Protocol):
+    """An optional interface of a `Versioned` machine whose state changes at an upgrade."""
+
+    def migrate(self, version: int) -> None:
+        """Convert the state from the version before to this one, deterministically.
+
+        Called after `upgrade`, at the same entry on every replica, and exactly once for each
+        version: in order if versions are skipped, and never for a snapshot that has the change.
         """
         ...
 
@@ -141,16 +159,57 @@ def tell_recovery(machine: StateMachine, index: Index, stamp: int) -> None:
         machine.after_recovery(index, stamp)
 
 
-def switch_version(machine: StateMachine, version: int, index: Index) -> None:
-    """Switch to a version at the entry `index`; raise `MachineTooOld` if it is unsupported."""
+def migrate_machine(machine: StateMachine, version: int) -> None:
+    """Convert the state of a machine to a version, if it `Migrates`."""
+    if isinstance(machine, Migrates):
+        machine.migrate(version)
+
+
+def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:
+    """Apply the version entry at `index`; raise `MachineTooOld` if the version is unsupported."""
+    check_version(machine, version, index)
+    for each in range(present + 1, version + 1):
+        upgrade_machine(machine, each)
+        migrate_machine(machine, each)
+
+
+def resume_version(machine: StateMachine, version: int, index: Index) -> None:
+    """Tell a machine the version of the snapshot at `index`, before it is restored.
+
+    A migration in `upgrade` may fail here, because it meets a state that is about to be replaced.
+    The snapshot already has its effect, so that does not stop the server.
+    """
+    check_version(machine, version, index)
+    try:
+        upgrade_machine(machine, version)
+    except Exception as error:
+        if version == 1:
+            raise
+        log_event(
+            WARNING,
+            "upgrade_before_restore",
+            "the state machine raised %(error)s in `upgrade(%(version)d)`, before its snapshot was "
+            "restored. The server goes on with the snapshot: move changes of the state from "
+            "`upgrade` to `migrate` (see quorum.Migrates)",
+            error=repr(error),
+            version=version,
+        )
+
+
+def check_version(machine: StateMachine, version: int, index: Index) -> None:
+    """Raise `MachineTooOld` if a machine does not support the version at entry `index`."""
     understood = machine_version(machine)
+    if understood > VERSIONS_MAX:
+        raise ConfigError(
+            f"the machine's version is {understood}, must be at most {VERSIONS_MAX}: number the "
+            "versions 1, 2, 3 and so on"
+        )
     if version > understood:
         raise MachineTooOld(
             f"from entry {index} on the cluster uses version {version} of the machine's commands, "
             f"the machine here understands version {understood}: this server stops, nothing was "
             "applied with the wrong version; install the newer release, then restart it"
         )
-    upgrade_machine(machine, version)
 
 
 @frozen

@@ -12,9 +12,11 @@
     def test_counter():
         simulate(Counter, workload=workload)
 
-`check_machine` tests whether a state machine is deterministic. `open_cluster` runs real servers in
-memory, for tests of whole applications, and `quorum.testing.stateful` lets hypothesis break a
-cluster. Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK_CHECKS`.
+`check_machine` tests whether a state machine is deterministic, and `check_upgrade` whether two
+releases can run together. `open_cluster` runs real servers in memory, for tests of whole
+applications, and `quorum.testing.stateful` lets hypothesis break a cluster.
+
+Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK_CHECKS`.
 `FaultyDisk` simulates disk faults. `docs/testing.md` explains all of them.
 """
 
@@ -25,6 +27,7 @@ from quorum.testing.determinism import check_machine
 from quorum.testing.link_checks import LINK_CHECKS, LinkCheck, LinkFactory
 from quorum.testing.runner import SimulationFailed, simulate
 from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory
+from quorum.testing.upgrade import check_upgrade
 
 __all__ = [
     "LINK_CHECKS",
@@ -39,6 +42,7 @@ __all__ = [
     "StorageCheck",
     "StorageFactory",
     "check_machine",
+    "check_upgrade",
     "open_cluster",
     "simulate",
 ]

@@ -7,7 +7,7 @@ client that uses `Client.replica` behaves in the same way: when its server crash
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from math import inf
 from typing import Any, TypeVar, cast
 
@@ -20,6 +20,7 @@ from quorum.core.raft import Statistics
 from quorum.machine.commands import Command, Path
 from quorum.machine.determinism import Checked
 from quorum.machine.replicated_object import Replicated
+from quorum.machine.schema_in_force import SchemaInForce
 from quorum.testing.caller import Caller
 from quorum.testing.machine_under_test import without_sessions
 from quorum.testing.simulation.node import Node
@@ -73,9 +74,15 @@ class SimulatedServer:
         return self._machine.state
 
     @property
-    def in_force(self) -> int:
-        """See `Replicated.in_force`."""
-        return self._machine.in_force
+    def schema(self) -> SchemaInForce | None:
+        """See `Replicated.schema`."""
+        return self._machine.schema
+
+    def encode_call(
+        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> bytes:
+        """See `Replicated.encode_call`."""
+        return self._machine.encode_call(path, command, args, kwargs)
 
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
         """See `Replicated.find`."""

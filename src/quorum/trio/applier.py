@@ -25,7 +25,12 @@ from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
 from quorum.errors import MachineFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope
-from quorum.machine.state_machine import RestoresInChunks, StateMachine, switch_version
+from quorum.machine.state_machine import (
+    RestoresInChunks,
+    StateMachine,
+    resume_version,
+    switch_version,
+)
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
@@ -58,6 +63,8 @@ class Applier:
         self.index: Index = 0
         """The machine has applied all entries up to this one."""
         self._machine = machine
+        self._version = 1
+        """The version at `index`."""
         self._storage = storage
         self._pending = pending
         self._inbox = inbox
@@ -161,7 +168,8 @@ class Applier:
 
     def _switch_version(self, version: int, index: Index) -> None:
         try:
-            switch_version(self._machine, version, index)
+            switch_version(self._machine, self._version, version, index)
+            self._version = version
         except MachineFailed:
             raise
         except Exception as error:
@@ -207,7 +215,9 @@ class Applier:
         return results
 
     async def _restore(self, mark: SnapshotMark) -> None:
-        self._switch_version(mark.version, mark.index)
+        if mark.version != self._version:
+            resume_version(self._machine, mark.version, mark.index)
+            self._version = mark.version
         try:
             snapshot = await self._storage.open_snapshot(mark)
         except StorageError:

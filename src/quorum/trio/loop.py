@@ -80,6 +80,7 @@ class Loop:
         statistics = core.statistics()
         self.id: NodeId = statistics.id
         self.core = core
+        self.config = config
         self.counters = Counters()
         self.inbox = Inbox()
         self.lease_reads = LeaseReads(core)

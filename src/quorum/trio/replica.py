@@ -22,10 +22,12 @@ from quorum.machine.determinism import Checked
 from quorum.machine.expiring import Expiring
 from quorum.machine.object_graph import field_names
 from quorum.machine.replicated_object import Replicated, part_of
+from quorum.machine.session_requests import HEADER_BYTES
 from quorum.machine.sessions import Sessions
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
+from quorum.trio.calls import encode_call
 from quorum.trio.expiry import expire_while_leading
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
@@ -82,8 +84,9 @@ class Replica(Generic[S]):
         Raises:
             TypeError: the object has no such command, or an argument cannot be encoded; nothing was
                 written.
-            ValueError: the cluster does not use the version yet that added the command or an
-                argument, or it is above `Config.command_bytes_max`; nothing was written.
+            ValueError: the cluster does not use the version yet that added the command, an
+                argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
+                written.
             CommandFailed: the method raised, on every server alike.
             AppliedWithoutResult: it was applied, but its result is too large or cannot be encoded.
             Unavailable: it timed out, and may have been applied unless `never_happened` is true.
@@ -93,7 +96,8 @@ class Replica(Generic[S]):
         """
         machine = self._session.machine
         known = machine.find(self._path, command)
-        request = known.encode(self._path, machine.in_force, args, kwargs)
+        barrier = self._session.read_barrier
+        request = await encode_call(machine, barrier, self._path, known, args, kwargs)
         result: R = known.decode_result(await self._session.propose(request))
         return result
 
@@ -254,7 +258,7 @@ async def open_replica(
 
     """
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
-    machine = Replicated(state)
+    machine = Replicated(state, call_bytes_max=config.command_bytes_max - HEADER_BYTES)
     checked = Checked(machine, every=check)
     async with (
         open_server(

@@ -5,6 +5,7 @@ All requests that are repeated go through `retry`: those of sessions, of replica
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from math import inf
 from random import Random
@@ -13,6 +14,8 @@ from typing import Final, TypeVar
 import trio
 
 from quorum.errors import (
+    ChangeRefused,
+    ConfigError,
     Indeterminate,
     NotLeader,
     Overloaded,
@@ -65,7 +68,8 @@ async def retry(
         writes: False if the attempts change nothing, so that their outcome is never in doubt.
 
     Raises:
-        Unavailable: the time is over.
+        Unavailable: the time is over, or an attempt was refused after an earlier one that may have
+            taken effect. A refusal says that nothing was written, which would not be true.
 
     """
     last: QuorumError
@@ -79,6 +83,10 @@ async def retry(
             in_doubt, last = writes, error
         except (NotLeader, Overloaded, Superseded, Unavailable) as error:
             last = error
+        except (TypeError, ValueError, ChangeRefused, ConfigError) as error:
+            if not in_doubt:
+                raise
+            raise _in_doubt("a repetition of the request was refused", error) from error
         seconds = trio.current_time() - began
         if seconds + pause > timeout:
             raise _unavailable(seconds, last, in_doubt=in_doubt) from last
@@ -95,12 +103,17 @@ def pauses(random: Random) -> Iterator[float]:
 
 
 def _unavailable(seconds: float, last: Exception, *, in_doubt: bool) -> Unavailable:
-    fate = (
-        "it may have happened, or may yet: read the state before a retry"
-        if in_doubt
-        else "nothing was written"
-    )
+    what = f"no success within {seconds:.0f} s"
+    if in_doubt:
+        return _in_doubt(what, last)
+    return Unavailable(f"{what}, nothing was written. The last error: {last}")
+
+
+def _in_doubt(what: str, last: Exception) -> Unavailable:
+    """Return the error for a request that may have happened, whatever its last attempt says."""
+    text = re.sub(r"nothing was (written|changed)", "that attempt had no effect", str(last))
     return Unavailable(
-        f"no success within {seconds:.0f} s, {fate}. The last error: {last}",
-        never_happened=not in_doubt,
+        f"{what}, it may have happened, or may yet: read the state before a retry. The last "
+        f"error: {text}",
+        never_happened=False,
     )

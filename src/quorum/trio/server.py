@@ -21,14 +21,15 @@ from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
 from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
-from quorum.errors import ConfigError, QuorumError
+from quorum.errors import ChangeRefused, ConfigError, NotLeader, QuorumError
 from quorum.log import log_event
 from quorum.machine.state_machine import (
     StateMachine,
     check_methods,
+    check_version,
     machine_version,
+    resume_version,
     succeeded,
-    switch_version,
 )
 from quorum.net.link import FindsCluster, Link
 from quorum.storage import Storage, StoredSnapshot
@@ -42,6 +43,9 @@ from quorumkit.addresses import parse_address
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
+
+UPGRADE_TIMEOUTS = 4
+"""Election timeouts for which `Server.upgrade` repeats a request that was refused."""
 
 
 class Server:
@@ -185,11 +189,20 @@ class Server:
         Raises `ChangeRefused` unless the machines of all members and learners understand the
         version. The switch is complete when this returns, and cannot be undone. Any server accepts
         the request, and repeating it is harmless.
+
+        A server that has just restarted needs a moment to find the leader and to report its new
+        version. So a refusal is raised only after `UPGRADE_TIMEOUTS` election timeouts.
         """
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
-        waiter = self._pending.upgrade(version)
-        await waiter.wait()
+        config = self._loop.config
+        deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
+        while trio.current_time() < deadline:
+            with suppress(ChangeRefused, NotLeader):
+                await self._pending.upgrade(version).wait()
+                return
+            await trio.sleep(config.heartbeat)
+        await self._pending.upgrade(version).wait()
 
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """Transfer leadership to a voter, once it has the whole log (thesis 3.10).
@@ -411,8 +424,9 @@ async def open_server(
     try:
         _check_names(id, storage, links)
         check_methods(machine)
+        resume_version(machine, 1, 0)
         recovered = await finish_recovery(id, machine, storage, await storage.load())
-        switch_version(machine, recovered.mark.version, recovered.mark.index)
+        check_version(machine, recovered.mark.version, recovered.mark.index)
         core = Raft(
             id,
             recovered,

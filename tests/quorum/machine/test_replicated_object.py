@@ -328,7 +328,7 @@ def test_a_server_stops_before_a_snapshot_that_it_does_not_know():
     """An unknown field must not be dropped silently."""
     machine = Replicated(Account())
     with pytest.raises(MachineTooOld, match=r"closed.* install the newer release"):
-        machine.restore(snapshot_bytes(Replicated(NewAccount(3))))
+        machine.restore(snapshot_bytes(Replicated(NewAccount(3, closed=True))))
 
 
 def test_an_invalid_payload_stops_no_server():

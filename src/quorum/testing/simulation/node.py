@@ -47,6 +47,8 @@ class Node:
     sending: set[NodeId] = field(factory=set)
     """Peers to which it is sending a snapshot."""
     applied: Index = 0
+    version: int = 1
+    """The version of the machine at `applied`."""
     spins: int = 0
     """Steps in a row that were called for a deadline and left it in the past."""
 
@@ -76,3 +78,4 @@ class Node:
         self.tasks.clear()
         self.sending.clear()
         self.applied = self.spins = 0
+        self.version = 1

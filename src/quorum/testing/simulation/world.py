@@ -62,6 +62,7 @@ from quorum.machine.state_machine import (
     SnapshotData,
     machine_version,
     restore_bytes,
+    resume_version,
     switch_version,
 )
 from quorum.net import wire
@@ -371,7 +372,8 @@ class World:
                 self._take(node, mark, node.machine.snapshot())
             case (Restore(mark), data):
                 node.machine = self.workload.machine()
-                switch_version(node.machine, mark.version, mark.index)
+                resume_version(node.machine, mark.version, mark.index)
+                node.version = mark.version
                 restore_bytes(node.machine, data)
                 node.applied = mark.index
                 self.workload.check(node.machine)
@@ -400,7 +402,9 @@ class World:
             run = entries.slice(start, start + length)
             for entry in () if command else run:
                 if entry.kind is Kind.VERSION:
-                    switch_version(node.machine, read_version(entry.payload), entry.index)
+                    version = read_version(entry.payload)
+                    switch_version(node.machine, node.version, version, entry.index)
+                    node.version = version
             results = node.machine.apply(run) if command else [None] * length
             assert len(results) == length, "a machine gives one result for each command"
             for index, term, result in zip(

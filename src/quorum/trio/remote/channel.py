@@ -16,6 +16,7 @@ from quorum.errors import (
     ClusterRecovered,
     ConfigError,
     Indeterminate,
+    MachineTooOld,
     ProposalError,
     QuorumError,
     Stopped,
@@ -99,8 +100,24 @@ class Channel:
         """Make one attempt with a timeout, and return its result.
 
         Raises `Unavailable` if the request had no effect, and `Indeterminate` if that is unknown.
+        A query that a server's release does not know is sent to the others. If none knows it, that
+        is a TypeError.
         """
-        number, line = next(self._numbers), self._open_line()
+        refused: set[str] = set()
+        while True:
+            line = self._open_line()
+            try:
+                return await self._request(line, view, seconds, fields)
+            except MachineTooOld as error:
+                refused.add(line.address)
+                if refused.issuperset(self._addresses):
+                    raise TypeError(str(error)) from None
+                self._leave(line, str(error))
+
+    async def _request(
+        self, line: _Line, view: View, seconds: float, fields: tuple[object, ...]
+    ) -> Any:
+        number = next(self._numbers)
         message = protocol.pack(number, *fields)
         await line.dialled.wait()
         view.move_to(self._cluster_id)

@@ -82,9 +82,9 @@ class Client:
         self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Apply a command exactly once, and return its result; see `Replica.do` for the errors."""
-        version = command_of(command).version
+        command_of(command)  # raises if it is not marked
         known = describe(self._calls.root, self._path, command)
-        request = known.encode(self._path, version, args, kwargs)
+        request = known.encode_request(self._path, args, kwargs)
         result: R = known.decode_result(await self._calls.session.propose(request))
         return result
 
@@ -191,7 +191,7 @@ class _Watch(AsyncIterator[R], Generic[R]):
     ) -> None:
         self._calls, self._view = calls, view
         self._query = describe(calls.root, path, query)
-        self._request = self._query.encode(path, 1, args, kwargs)
+        self._request = self._query.encode_request(path, args, kwargs)
         self._seen = b""
 
     async def __anext__(self) -> R:

@@ -7,7 +7,9 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, get_args, get_origin, get_type_hints
 
+from quorum.errors import MachineTooOld
 from quorum.machine.commands import Command, Path, marked
+from quorum.machine.migrations import is_migration
 from quorum.machine.replicated_object import Replicated, part_of
 
 CACHED_MAX = 1024
@@ -37,6 +39,8 @@ def check_query(query: Callable[..., Any]) -> None:
     """Raise TypeError unless a server can find this query by its name."""
     if marked(query) is not None:
         raise TypeError(f"{query.__qualname__} is a command: use `do`; nothing was changed")
+    if is_migration(query):
+        raise TypeError(f"{query.__qualname__} is a migration: only an upgrade calls it")
     if not inspect.isfunction(query) or (
         query.__name__.startswith(("_", "<")) and query.__name__ not in CONTAINER_QUERIES
     ):
@@ -47,11 +51,14 @@ def check_query(query: Callable[..., Any]) -> None:
 
 
 def find_query(machine: Replicated[Any], root: Any, name: str) -> tuple[Path, Command]:
-    """Return the path and the converter of the query `field.method`, or raise TypeError."""
+    """Return the path and the converter of the query `field.method`.
+
+    Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
+    """
     *fields, method = name.split(".")
     path, state = tuple(fields), machine.state
     query = getattr(type(part_of(state, path)), method, None) if path in machine.paths else None
     if query is None:
-        raise TypeError(f"{type(state).__name__} has no method {name!r:.100}")
+        raise MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
     check_query(query)
     return path, describe(root, path, query)

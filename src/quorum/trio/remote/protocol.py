@@ -30,6 +30,7 @@ _ERRORS: Final[dict[str, type[Exception]]] = {
         errors.CommandFailed,
         errors.ConfigError,
         errors.Indeterminate,
+        errors.MachineTooOld,
         errors.Overloaded,
         errors.SessionExpired,
         errors.SnapshotFailed,

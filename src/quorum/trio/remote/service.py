@@ -15,12 +15,20 @@ from attrs import evolve
 
 from quorum.core.codec import pack_mark
 from quorum.core.messages import Index
-from quorum.errors import CommandFailed, ConfigError, Overloaded, ProtocolError, Unavailable
+from quorum.errors import (
+    CommandFailed,
+    ConfigError,
+    MachineTooOld,
+    Overloaded,
+    ProtocolError,
+    Unavailable,
+)
 from quorum.machine.replicated_object import Replicated, part_of
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorum.trio.calls import encode_call
 from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, open_current_snapshot
@@ -146,18 +154,17 @@ class Service:
         machine = self._machine
         if parse(envelope)[0] is not Request.COMMAND:
             return envelope
-        name, plain = _decode_call(envelope[HEADER_BYTES:])
+        name, plain, schema = _decode_call(envelope[HEADER_BYTES:])
         path, command = machine.find_by_name(name)
-        arguments = _convert(name, partial(command.arguments, plain))
-        if machine.in_force < command.version:  # this server may not have applied the upgrade yet
-            await self._server.read_barrier()
-        return envelope[:HEADER_BYTES] + command.encode(path, machine.in_force, (), arguments)
+        arguments = _convert(name, partial(command.client_arguments, plain, schema))
+        call = await encode_call(machine, self._server.read_barrier, path, command, (), arguments)
+        return envelope[:HEADER_BYTES] + call
 
     async def _read(self, call: bytes, seen: bytes, seconds: float) -> bytes | None:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
-        name, plain = _decode_call(call)
+        name, plain, schema = _decode_call(call)
         path, query = find_query(self._machine, self._type, name)
-        arguments = _convert(name, partial(query.arguments, plain))
+        arguments = _convert(name, partial(query.client_arguments, plain, schema), MachineTooOld)
         await self._server.read_barrier()
         with trio.move_on_after(seconds):
             while True:
@@ -216,19 +223,22 @@ class Service:
         return await server.replace_member(old, new, address)
 
 
-def _decode_call(data: bytes) -> tuple[str, dict[str, Any]]:
+def _decode_call(data: bytes) -> tuple[str, dict[str, Any], bytes | None]:
+    """Return the name and the arguments of a call, and the client's schema for them."""
     match _convert("the call", partial(cbor2.loads, data)):
         case [str(name), dict(arguments)]:
-            return name, arguments
+            return name, arguments, None
+        case [str(name), dict(arguments), bytes(schema)]:
+            return name, arguments, schema
         case _:
             raise TypeError("a call consists of a name and arguments; nothing was written")
 
 
-def _convert(name: str, convert: Callable[[], Any]) -> Any:
+def _convert(name: str, convert: Callable[[], Any], refusal: type[Exception] = TypeError) -> Any:
     try:
         return convert()
     except Exception as error:
-        raise TypeError(
+        raise refusal(
             f"the server cannot read the arguments of {name}, {error!r:.200}; nothing was "
-            f"written: use the same class as the servers"
+            f"written: use the same class as the servers, and new values only after the upgrade"
         ) from error

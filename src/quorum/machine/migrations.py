@@ -1,0 +1,57 @@
+"""The `@migration` decorator: a method that changes the state once, at an upgrade."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator
+from typing import Any, Final, TypeVar
+
+F = TypeVar("F", bound=Callable[[Any], None])
+
+_MARK: Final = "__quorum_migration__"
+
+
+def migration(version: int) -> Callable[[F], F]:
+    """Mark a method without arguments that is called when the cluster switches to this version.
+
+        @migration(2)
+        def count_jobs(self) -> None:
+            self.count = len(self.jobs)
+
+    It runs exactly once, at the same log entry on every replica, also if `Server.upgrade` is
+    repeated or skips the version. It must be deterministic, like a command. Keep it in all later
+    releases: servers replay their logs, and a new cluster begins at version 1.
+
+    If it raises, every server stops with `MachineFailed` until it gets a corrected release. So try
+    it first with `quorum.testing.check_upgrade`.
+
+    Raises:
+        TypeError: the version is below 2, or the method is async or needs arguments.
+
+    """
+    if not isinstance(version, int) or version < 2:
+        raise TypeError("a migration needs a version of at least 2: write `@migration(2)`")
+
+    def mark(method: F) -> F:
+        if inspect.iscoroutinefunction(method) or len(inspect.signature(method).parameters) != 1:
+            raise TypeError(
+                f"{method.__qualname__} cannot be a migration: it must be synchronous, and take "
+                "no argument but `self`"
+            )
+        method.__dict__[_MARK] = version
+        return method
+
+    return mark
+
+
+def is_migration(method: object) -> bool:
+    """Return whether a method is marked with `@migration`."""
+    return inspect.isfunction(method) and _MARK in method.__dict__
+
+
+def migrations_of(kind: type) -> Iterator[tuple[int, Callable[[Any], None]]]:
+    """Yield the migrations of a class with their versions, sorted by their names."""
+    for name in dir(kind):
+        method: Any = getattr(kind, name, None)
+        if is_migration(method):
+            yield method.__dict__[_MARK], method

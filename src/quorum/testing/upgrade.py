@@ -1,0 +1,179 @@
+"""`check_upgrade`: tests whether two releases of a class can run in one cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from quorum.core.messages import Entries
+from quorum.errors import MachineFailed
+from quorum.machine.replicated_object import Replicated
+from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
+from quorum.machine.state_machine import (
+    StateMachine,
+    machine_version,
+    restore_bytes,
+    resume_version,
+    snapshot_bytes,
+    switch_version,
+)
+from quorum.machine.translation import Translator
+
+_LOST: Final = {
+    "field": "was removed or renamed: keep it",
+    "required field": "was removed or renamed: keep it",
+    "member": "has lost a member of its enum or union: keep it",
+    "type": "has another type: keep it, and add a field or an argument for the new type",
+}
+"""The problem with each kind of `Difference` that only the old release has."""
+
+_GAINED: Final = {
+    "required field": "is new: give it a default that is the same each time",
+    "default": "has another default, which would change what was stored without it: keep it",
+}
+"""The problem with each kind of `Difference` that only the new release has."""
+
+
+def check_upgrade(
+    old: Callable[[], Any], new: Callable[[], Any], commands: Sequence[bytes] = ()
+) -> None:
+    """Raise `MachineFailed` unless a rolling upgrade from `old` to `new` and its rollback are safe.
+
+        check_upgrade(v1.Shop, v2.Shop, [encode(v1.Shop.order, "pear")])
+
+    It compares the fields, commands, arguments and results of two classes, and lists every change
+    that `docs/embedding.md` does not allow. Then both releases apply the commands. They must give
+    the same results and reach the same state, and each must restore the other's snapshot. At last
+    the new release migrates that state, and takes a snapshot of it.
+
+    A command whose effect has changed is found only if one of `commands` shows the change.
+
+    Args:
+        old: the class of the release that is running, or a function that makes an object of it. For
+            a `StateMachine` of your own only the commands can be checked.
+        new: the same for the release that is to be deployed.
+        commands: commands of the old release (see `quorum.encode`), applied in this order.
+
+    """
+    before, after = _machine(old), _machine(new)
+    problems = []
+    if machine_version(after) < machine_version(before):
+        problems.append(f"the version is lower than {machine_version(before)}: keep declarations")
+    if isinstance(before, Replicated) and isinstance(after, Replicated):
+        problems += dict.fromkeys(_unsafe_changes(before, after))
+    if not problems:
+        try:
+            problems += _rehearse(old, new, commands)
+        except Exception as error:
+            raise MachineFailed(f"this upgrade is not safe: it fails with {error!r}") from error
+    if problems:
+        raise MachineFailed("\n- ".join(["this upgrade is not safe:", *problems]))
+
+
+def _machine(make: Callable[[], Any]) -> StateMachine:
+    if not callable(make):
+        raise TypeError(f"give the class {type(make).__name__}, not an object of it")
+    made = make()
+    machine: StateMachine = (
+        made if hasattr(made, "apply") and hasattr(made, "restore") else Replicated(made)
+    )
+    return machine
+
+
+# Declarations.
+
+
+def _unsafe_changes(old: Replicated[Any], new: Replicated[Any]) -> Iterator[str]:
+    yield from _unsafe_types(old, new, STATE, "the state")
+    for name in sorted(old.command_names - new.command_names):
+        yield f"the command `{name}` was removed: keep it, or keep its `@command(name=...)`"
+    for name in sorted(new.command_names):
+        yield from _unsafe_command(old, new, name)
+    for version, path, method in new.migrations:
+        if version <= old.version and (version, path) not in [each[:2] for each in old.migrations]:
+            yield f"{method.__qualname__} is new: write `@migration({old.version + 1})`"
+    for version, path, method in old.migrations:
+        if (version, path) not in [each[:2] for each in new.migrations]:
+            yield f"the migration {method.__qualname__} was removed: keep it"
+
+
+def _unsafe_command(old: Replicated[Any], new: Replicated[Any], name: str) -> Iterator[str]:
+    (path, command), following = new.find_by_name(name), old.version + 1
+    if name not in old.command_names:
+        is_in_new_part = path not in old.paths and new.version >= following
+        if command.since < following and not is_in_new_part:
+            yield f"the command `{name}` is new: write `@command(since={following})`"
+        return
+    _, former = old.find_by_name(name)
+    if command.since != former.since or not former.added.items() <= command.added.items():
+        yield f"the command `{name}` has other versions in `since` or `added`: keep them"
+    for argument in sorted(command.parameters - former.parameters):
+        if command.added.get(argument, 1) < following:
+            yield f'`{argument}` of `{name}` is new: write `added={{"{argument}": {following}}}`'
+    for argument in sorted((command.added.keys() - former.added.keys()) & former.parameters):
+        yield f"`{argument}` of `{name}` is not new: remove it from `added`"
+    yield from _unsafe_types(old, new, name, f"the arguments of `{name}`")
+    yield from _unsafe_types(old, new, result_key(name), f"the result of `{name}`")
+
+
+def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: str) -> Iterator[str]:
+    gained = dict(_GAINED)
+    if new.version == old.version:
+        gained["member"] = (
+            "has a new member of its enum or union, which is refused until an upgrade: mark the "
+            f"commands that use it with `@command(changed={old.version + 1})`"
+        )
+    for source, target, problems in ((old, new, _LOST), (new, old, gained)):
+        for found in Translator(source.schemas[key], target.schemas[key]).differences():
+            if found.kind in problems:
+                place = f"`{found.place.removeprefix('.')}` in " if found.place else ""
+                yield f"{place}{what} {problems[found.kind]}"
+
+
+# Behaviour.
+
+
+def _rehearse(
+    old: Callable[[], Any], new: Callable[[], Any], commands: Sequence[bytes]
+) -> Iterator[str]:
+    """Run both releases at the version of the old one, and then upgrade the new one."""
+    before, after = _machine(old), _machine(new)
+    version = machine_version(before)
+    for machine in (before, after):
+        resume_version(machine, 1, 0)
+        switch_version(machine, 1, version, 0)
+        if isinstance(machine, Replicated) and isinstance(before, Replicated):
+            machine.schema = SchemaInForce(encode_schemas(before.schemas), machine.schemas)
+    if not _are_alike(before, after, old, new):
+        yield "the releases begin with different states: change the state in a migration"
+        return
+    for index, command in enumerate(commands, 1):
+        entries = Entries(index, (1,), (1000 * index,), b"\x00", (command,))
+        results = [list(machine.apply(entries)) for machine in (before, after)]
+        if results[0] != results[1] or not _are_alike(before, after, old, new):
+            yield (
+                f"{command[:100]!r} has another result or effect: keep the old one below version "
+                f"{version + 1} (see `changed` of `quorum.command`)"
+            )
+            return
+    switch_version(after, version, machine_version(after), len(commands) + 1)
+    _restored(new, machine_version(after), snapshot_bytes(after))
+
+
+def _are_alike(
+    before: StateMachine, after: StateMachine, old: Callable[[], Any], new: Callable[[], Any]
+) -> bool:
+    """Return whether both states survive the other release, and are equal for the old one."""
+    version, ours = machine_version(before), snapshot_bytes(before)
+    if isinstance(after, Replicated) and snapshot_bytes(after) != ours:
+        return False
+    snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
+    expected = snapshot_bytes(_restored(old, version, ours))
+    return all(snapshot_bytes(_restored(old, version, each)) == expected for each in snapshots)
+
+
+def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:
+    machine = _machine(make)
+    resume_version(machine, version, 0)
+    restore_bytes(machine, snapshot)
+    return machine

@@ -1,0 +1,135 @@
+"""`check_upgrade` accepts the documented changes of a class, and names all others."""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import count
+from typing import Any
+
+import pytest
+from attrs import define, field, make_class
+
+from quorum import MachineFailed, command, encode, migration
+from quorum.testing import check_upgrade
+
+NUMBERS = count()
+Kind = Enum("Kind", {"FAST": 1})
+NewKind = Enum("NewKind", {"FAST": 1, "SLOW": 2})
+
+
+@define
+class Job:
+    name: str = ""
+
+
+@define
+class NewJob:
+    name: str = ""
+    priority: int = 0
+
+
+@define
+class RenamedJob:
+    title: str = ""
+
+
+def add(self, number: int, times: int = 1) -> int:
+    self.total += number * times
+    return self.total
+
+
+def release(method: Any = add, marks: Any = None, more: Any = None, **fields: Any) -> type:
+    """Return a class with the command `add`; a field is a type and a default, or None."""
+    fields = {"total": (int, 0), "job": (Job, Job()), "kind": (Kind, Kind.FAST)} | fields
+    present = {name: each for name, each in fields.items() if each}
+    copy = type(method)(method.__code__, method.__globals__, "add", method.__defaults__)
+    copy.__annotations__ = method.__annotations__
+    body = {"add": command(**marks or {})(copy), **(more or {})}
+    body["__annotations__"] = {name: kind for name, (kind, _) in present.items()}
+    defaults = {name: field(default=default) for name, (_, default) in present.items()}
+    return make_class(f"Release{next(NUMBERS)}", defaults, class_body=body)
+
+
+def with_fee(self, number: int, times: int = 1, fee: int = 0) -> int:
+    return add(self, number + fee, times)
+
+
+def with_other_default(self, number: int, times: int = 2) -> int:
+    return add(self, number, times)
+
+
+def without_times(self, number: int) -> int:
+    return add(self, number)
+
+
+def doubling(self, number: int, times: int = 1) -> int:
+    return add(self, number, 2 * times)
+
+
+def counting(self, number: int, times: int = 1) -> int:
+    self.calls += 1
+    return add(self, number, times)
+
+
+def reset(**marks: Any) -> dict[str, Any]:
+    def reset(self) -> None:
+        self.total = 0
+
+    return {"reset": command(**marks)(reset)}
+
+
+Old = release()
+CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
+
+
+@pytest.mark.parametrize(
+    "new",
+    [
+        Old,
+        release(paused=(bool, False)),
+        release(job=(NewJob, NewJob())),
+        release(marks={"changed": 2}, kind=(NewKind, NewKind.FAST)),
+        release(marks={"changed": 2}, job=(Job | None, Job())),
+        release(with_fee, {"added": {"fee": 2}}),
+        release(more=reset(since=2)),
+        release(more={"clear": migration(2)(lambda self: setattr(self, "total", 0))}),
+    ],
+)
+def test_documented_changes_pass(new):
+    """They are those of the table in `docs/embedding.md`."""
+    check_upgrade(Old, new, CALLS)
+
+
+@pytest.mark.parametrize(
+    ("new", "words"),
+    [
+        (release(job=None), "`job` in the state was removed or renamed"),
+        (release(job=(RenamedJob, RenamedJob())), "`job.name` in the state was removed"),
+        (release(total=(str, "")), "`total` in the state has another type"),
+        (release(total=(int, 1)), "`total` in the state has another default"),
+        (release(kind=(NewKind, NewKind.FAST)), r"new member .*changed=2"),
+        (release(marks={"name": "plus"}), "the command `add` was removed"),
+        (release(marks={"since": 2}), "other versions in `since`"),
+        (release(more=reset()), r"`reset` is new: write `@command\(since=2\)`"),
+        (release(with_fee), "`fee` of `add` is new"),
+        (release(with_other_default), "`times` in the arguments of `add` has another default"),
+        (release(without_times), "`times` in the arguments of `add` was removed"),
+        (release(doubling), "has another result or effect"),
+        (release(counting, calls=(int, 0)), "has another result or effect"),
+        (release(counting, {"changed": 2}, calls=(int, 0)), "could not read `calls` = 1"),
+        (release(more={"fail": migration(2)(lambda _: 1 // 0)}), "ZeroDivisionError"),
+    ],
+)
+def test_other_changes_are_named(new, words):
+    """Each error says what to do."""
+    with pytest.raises(MachineFailed, match=words):
+        check_upgrade(Old, new, CALLS)
+
+
+def test_a_version_cannot_be_used_twice():
+    """A command of a version that is in force would reach the older servers at once."""
+    second = release(marks={"changed": 2})
+    with pytest.raises(MachineFailed, match="since=3"):
+        check_upgrade(second, release(marks={"changed": 2}, more=reset(since=2)))
+    with pytest.raises(MachineFailed, match="the version is lower"):
+        check_upgrade(second, Old)

@@ -1,0 +1,369 @@
+"""Two releases of a class in one cluster: rolling upgrades, rollbacks, migrations and clients."""
+
+from __future__ import annotations
+
+import sqlite3
+from enum import Enum
+from random import Random
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import (
+    NOW,
+    ChangeRefused,
+    CommandMachine,
+    Config,
+    Indeterminate,
+    Members,
+    MemoryNetwork,
+    MemoryStorage,
+    Moment,
+    NotLeader,
+    Replicated,
+    Sessions,
+    SnapshotFailed,
+    TcpLinks,
+    Unavailable,
+    command,
+    connect,
+    migration,
+    open_replica,
+    open_server,
+)
+from quorum.trio.retry import retry
+
+NAMES = ("ann", "bob", "cem")
+
+Kind = Enum("Kind", {"FAST": "fast"})
+NewKind = Enum("NewKind", {"FAST": "fast", "SLOW": "slow"})
+
+
+@define
+class Job:
+    name: str
+    kind: Kind = Kind.FAST
+
+
+@define
+class NewJob:
+    name: str
+    kind: NewKind = NewKind.FAST
+    priority: int = 0
+
+
+@define
+class Old:
+    jobs: list[Job] = field(factory=list)
+
+    @command
+    def add(self, job: Job) -> Job:
+        self.jobs.append(job)
+        return job
+
+    def last(self) -> Job:
+        return self.jobs[-1]
+
+
+@define
+class New:
+    migrated: list[int] = field(factory=list)
+    jobs: list[NewJob] = field(factory=list)
+
+    @command(added={"times": 2})
+    def add(self, job: NewJob, times: int = 1, at: Moment = NOW) -> NewJob:
+        self.jobs += [job] * times
+        return job
+
+    @command(since=2)
+    def clear(self) -> None:
+        self.jobs.clear()
+
+    @command
+    def undeclared(self) -> None:
+        """Lacks its `since`."""
+
+    @migration(2)
+    def count_jobs(self) -> None:
+        self.migrated.append(len(self.jobs))
+
+    @migration(3)
+    def count_again(self) -> None:
+        self.migrated.append(-len(self.jobs))
+
+    def last(self, skip: int = 0) -> NewJob:
+        return self.jobs[-1 - skip]
+
+    def count(self) -> int:
+        return len(self.jobs)
+
+
+class Cluster:
+    """Three servers that can be restarted with any release. A server's error fails the test."""
+
+    def __init__(self, nursery) -> None:
+        self.nursery, self.network = nursery, MemoryNetwork(delay=0.001)
+        self.storages = {name: MemoryStorage(members=Members(voters=NAMES)) for name in NAMES}
+        self.replicas: dict[str, Any] = {}
+        self.scopes: dict[str, trio.CancelScope] = {}
+
+    async def start(self, release, *names) -> Any:
+        for name in names:
+            await self.stop(name)
+            await self.nursery.start(self._serve, name, release)
+        return self.replicas[names[0]]
+
+    async def stop(self, name) -> None:
+        if name in self.scopes:
+            self.scopes.pop(name).cancel()
+            await trio.sleep(0.01)
+
+    async def names(self) -> list[str]:
+        """Return the names of the jobs, on which all servers agree."""
+        found = [await each.read(lambda it: it.jobs) for each in self.replicas.values()]
+        (names,) = {tuple(job.name for job in jobs) for jobs in found}
+        return list(names)
+
+    async def _serve(self, name, release, *, task_status) -> None:
+        parts = {"storage": self.storages[name], "links": self.network.link(name)}
+        config, random = Config(tail_entries=0), Random(name)
+        with trio.CancelScope() as self.scopes[name]:
+            async with open_replica(name, release(), config=config, random=random, **parts) as it:
+                self.replicas[name] = it
+                task_status.started()
+                await trio.sleep_forever()
+
+
+@pytest.fixture
+async def cluster(nursery, autojump_clock):
+    """Runs the old release, and has one job."""
+    cluster = Cluster(nursery)
+    await (await cluster.start(Old, *NAMES)).do(Old.add, Job("first"))
+    return cluster
+
+
+async def test_nothing_new_is_written_before_the_upgrade(cluster):
+    """That holds for the log and the snapshot, also in the first call after a restart."""
+    ann = await cluster.start(New, "ann")
+    for words, call in (
+        (
+            r"`job.priority` = 5 for New.add is new.*upgrade\(3\)",
+            (New.add, NewJob("a", priority=5)),
+        ),
+        ("`job.kind` = 'slow'", (New.add, NewJob("a", NewKind.SLOW))),
+        ("`times` of New.add was added", (New.add, NewJob("a"), 2)),
+        ("New.undeclared is new", (New.undeclared,)),
+    ):
+        with pytest.raises(ValueError, match=words):
+            await ann.do(*call)
+    assert NewJob("second") == await ann.do(New.add, NewJob("second"))
+    assert ["first", "second"] == await cluster.names()
+
+    async def stored(name):
+        await cluster.replicas[name].server.take_snapshot()
+        await cluster.stop(name)
+        storage = cluster.storages[name]
+        snapshot = await storage.open_snapshot((await storage.load()).mark)
+        return await snapshot.read(0, snapshot.size)
+
+    assert await stored("bob") == await stored("ann")
+
+
+async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster):
+    """An old server that was away restores that snapshot, too."""
+    ann = await cluster.start(New, "ann")
+    await ann.do(New.add, NewJob("second"))
+    await cluster.replicas[await ann.server.wait_leader()].server.transfer_leadership("ann")
+    await cluster.stop("cem")
+    await ann.do(New.add, NewJob("third"))
+    await ann.server.take_snapshot()
+    cem = await cluster.start(Old, "cem")
+    assert ["first", "second", "third"] == await cluster.names()
+    assert 1 == cem.server.counters().snapshots_received
+    await cluster.start(Old, "ann")
+    assert ["first", "second", "third"] == await cluster.names()
+
+
+async def test_a_cluster_that_began_with_the_new_release_can_go_back(nursery, autojump_clock):
+    """The old release skips the new fields in the log and in snapshots, and is not reported."""
+    cluster = Cluster(nursery)
+    ann = await cluster.start(New, *NAMES)
+    await ann.do(New.add, NewJob("first"))
+    await ann.server.take_snapshot()
+    await cluster.start(Old, "ann")
+    await cluster.replicas["bob"].do(New.add, NewJob("second"))
+    await cluster.replicas["ann"].do(Old.add, Job("third"))
+    await trio.sleep(30)
+    assert ["first", "second", "third"] == await cluster.names()
+
+
+def test_a_snapshot_before_the_first_command_can_be_read_by_the_old_release():
+    """No schema is recorded then, so the snapshot has that of its writer."""
+    old = Replicated(Old([Job("gone")]))
+    old.restore(Replicated(New()).snapshot())  # type: ignore[arg-type]
+    assert (Old(), None) == (old.state, old.schema)
+
+
+async def test_a_new_field_that_changes_too_early_is_not_saved(nursery, autojump_clock):
+    """The snapshot would make a rollback impossible."""
+
+    @define
+    class Careless(Old):
+        calls: int = 0
+
+        @command(changed=2)
+        def add(self, job: Job) -> Job:
+            self.calls += 1
+            return Old.add(self, job)
+
+    cluster = Cluster(nursery)
+    await (await cluster.start(Old, *NAMES)).do(Old.add, Job("first"))
+    ann = await cluster.start(Careless, "ann")
+    await ann.server.wait_applied(cluster.replicas["bob"].server.applied_index)
+    with pytest.raises(SnapshotFailed, match="the older release could not read `calls` = 1"):
+        await ann.server.take_snapshot()
+
+
+async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster):
+    """The server neither knows the leader then, nor the version in force."""
+    await cluster.start(New, "ann", "bob")
+    with pytest.raises(ChangeRefused):
+        await cluster.replicas["ann"].server.upgrade(2)
+    await (await cluster.start(New, "cem")).server.upgrade(2)
+    await (await cluster.start(New, "bob")).do(New.clear)
+    job = NewJob("second", NewKind.SLOW, 5)
+    await (await cluster.start(New, "ann")).do(New.add, job, 2)
+    assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
+
+
+async def test_each_migration_runs_once(cluster):
+    """Versions are skipped and repeated; servers replay, restore, and receive a snapshot."""
+    ann = await cluster.start(New, *NAMES)
+    await cluster.names()
+    await trio.sleep(1)
+    await cluster.stop("cem")
+    await ann.server.upgrade(3)
+    await ann.do(New.add, NewJob("second"))
+    await ann.server.upgrade(3)
+    await cluster.start(New, "bob")
+    await cluster.replicas["bob"].read(New.count)
+    for name in ("ann", "bob"):
+        await cluster.replicas[name].server.take_snapshot()
+    await cluster.start(New, "ann", "cem")
+    for replica in cluster.replicas.values():
+        assert [1, -1] == await replica.read(lambda it: it.migrated)
+
+
+class Database(CommandMachine):
+    """Keeps its state in SQLite."""
+
+    version = 2
+
+    def __init__(self) -> None:
+        self.db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        self.calls: list[str] = []
+
+    def command(self, entry):
+        self.db.execute(entry.payload.decode())
+
+    def upgrade(self, version):
+        self.rules = version
+
+    def migrate(self, version):
+        self.calls.append(f"migrate {version}")
+        self.db.execute("alter table items add column price integer default 0")
+
+    def snapshot(self):
+        return self.db.serialize()
+
+    def restore(self, snapshot):
+        self.db.deserialize(snapshot)
+
+
+class MigratesInUpgrade(Database):
+    """Does what `Versioned` allowed before there was `migrate`."""
+
+    def upgrade(self, version):
+        super().upgrade(version)
+        if version == 2:
+            super().migrate(version)
+
+    def migrate(self, version):
+        pass
+
+
+@pytest.mark.parametrize("kind", [Database, MigratesInUpgrade])
+async def test_a_migrated_machine_restarts_from_its_snapshot(autojump_clock, kind):
+    """It learns the version, and `migrate` is not called again."""
+    storage = MemoryStorage(members=Members(voters=("ann",)))
+    for machine, is_first in ((kind(), True), (kind(), False)):
+        links = MemoryNetwork().link("ann")
+        async with open_server("ann", Sessions(machine), storage=storage, links=links) as server:
+            await server.wait_leader()
+            if is_first:
+                await server.propose(b"create table items(name text)")
+                await server.propose(b"insert into items values('pear')")
+                await server.upgrade(2)
+                await server.upgrade(2)
+                await server.take_snapshot()
+            await server.read_barrier()
+        assert [("pear", 0)] == machine.db.execute("select * from items").fetchall()
+        assert 2 == machine.rules
+        assert kind is not Database or ["migrate 2"] * is_first == machine.calls
+        machine.db.close()
+
+
+async def serve_over_tcp(name, state, members, *, task_status):
+    links, storage = TcpLinks(name, "test", listen=("127.0.0.1", 0)), MemoryStorage(members=members)
+    async with open_replica(name, state, storage=storage, links=links) as replica:
+        task_status.started((replica, links))
+        await trio.sleep_forever()
+
+
+async def test_a_new_client_works_with_old_and_new_servers(nursery):
+    """A method for reading that the first server lacks is called at the second."""
+    ann, old = await nursery.start(serve_over_tcp, "ann", Old(), Members(voters=("ann",)))
+    async with connect([old.address]) as client:
+        assert NewJob("first") == await client.do(New.add, NewJob("first"))
+        assert NewJob("first") == await client.read(New.last)
+        with pytest.raises(TypeError, match=r"`job.priority` = 5.*nothing was written"):
+            await client.do(New.add, NewJob("a", priority=5))
+        with pytest.raises(TypeError, match="Old has no method 'count'"):
+            await client.read(New.count)
+    _, new = await nursery.start(serve_over_tcp, "bob", New(), Members())
+    await ann.server.add_member("bob", new.address)
+    async with connect([old.address]) as client:
+        assert 1 == await client.read(New.count)
+        with pytest.raises(ValueError, match=r"`job.priority` = 5.*nothing was written"):
+            await client.do(New.add, NewJob("a", priority=5))
+        with pytest.raises(TypeError, match="is a migration"):
+            await client.read(New.count_jobs)
+
+
+async def test_an_old_client_works_after_the_upgrade(nursery):
+    """It skips the fields of a result that it does not know."""
+    ann, links = await nursery.start(serve_over_tcp, "ann", New(), Members(voters=("ann",)))
+    await ann.server.upgrade(2)
+    async with connect([links.address]) as client:
+        assert Job("first") == await client.do(Old.add, Job("first"))
+        await ann.do(New.add, NewJob("second", priority=5))
+        assert Job("second") == await client.read(Old.last)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [TypeError("nothing was written"), ChangeRefused("nothing was changed"), NotLeader(None)],
+)
+async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refusal):
+    """Later attempts are refused for good, or until the timeout."""
+    errors = [Indeterminate("no answer")]
+
+    async def attempt():
+        raise errors.pop() if errors else refusal
+
+    with pytest.raises(Unavailable, match="it may have happened") as raised:
+        await retry(attempt, random=Random(1), timeout=5)
+    assert not raised.value.never_happened
+    assert "nothing was" not in str(raised.value)

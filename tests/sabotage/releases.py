@@ -1,0 +1,55 @@
+"""Broken rules of rolling upgrades."""
+
+from __future__ import annotations
+
+from quorum.machine import state_machine
+from quorum.machine.replicated_object import Replicated
+from quorum.machine.schema_in_force import SchemaInForce
+from quorum.trio import applier, replica, retry
+from tests.sabotage.rows import Named, broken
+
+TESTS = "tests/quorum/trio/test_releases.py"
+
+
+@broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
+def new_fields_written(patch):
+    """Writes in the schema of this release, instead of the cluster's."""
+    patch.setattr(SchemaInForce, "write", lambda _self, _key, plain: plain)
+
+
+@broken(Named(f"{TESTS}::test_a_cluster_that_began_with_the_new_release_can_go_back"))
+def new_fields_not_skipped(patch):
+    """Stops an old release at a new field that has its default."""
+    patch.setattr(SchemaInForce, "read", lambda _self, _key, plain: plain)
+
+
+@broken(Named(f"{TESTS}::test_upgrade_and_new_commands_work_just_after_a_restart"))
+def schema_outlives_the_upgrade(patch):
+    """Keeps the old schema in force after the upgrade."""
+    patch.setattr(Replicated, "upgrade", lambda self, version: setattr(self, "in_force", version))
+
+
+@broken(Named(f"{TESTS}::test_nothing_new_is_written_before_the_upgrade"))
+def call_encoded_before_replay(patch):
+    """Encodes a call before the restarted server knows the schema in force."""
+
+    async def encode_call(machine, _read_barrier, *call):
+        return machine.encode_call(*call)
+
+    patch.setattr(replica, "encode_call", encode_call)
+
+
+@broken(Named(f"{TESTS}::test_each_migration_runs_once"))
+def migration_repeated(patch):
+    """Migrates again when an upgrade is repeated."""
+
+    def switch_version(machine, _present, version, index):
+        state_machine.switch_version(machine, 1, version, index)
+
+    patch.setattr(applier, "switch_version", switch_version)
+
+
+@broken(Named(f"{TESTS}::test_no_error_denies_an_attempt_that_is_in_doubt"))
+def last_attempt_decides(patch):
+    """Reports the outcome of the last attempt as that of the call."""
+    patch.setattr(retry, "_in_doubt", lambda _what, last: last)
