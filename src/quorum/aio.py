@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 import quorum
 from quorum.facades import ServerFacade, SessionFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.trio.undo import Claim
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
     AsyncioCallers,
@@ -44,6 +45,16 @@ __all__ = [
 P = ParamSpec("P")
 S = TypeVar("S")
 T = TypeVar("T")
+
+
+async def _wait_claim(callers: AsyncioCallers, claim: Claim[T]) -> T:
+    """Return the result of a claim. Undo it if the caller gives up, also while it is on the way."""
+    try:
+        return await callers.run(claim.wait)
+    except BaseException:
+        if not callers.portal.ended:
+            callers.portal.call_soon(claim.abandon)
+        raise
 
 
 class _Closable:
@@ -110,6 +121,14 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         """See `quorum.Replica.do`."""
         return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
 
+    async def do_or_undo(
+        self,
+        act: Callable[[quorum.Replica[S]], Awaitable[T]],
+        undo: Callable[[quorum.Replica[S], T], Awaitable[object]],
+    ) -> T:
+        """See `quorum.Replica.do_or_undo`. Both functions run in the trio thread."""
+        return await _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
+
     async def read(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
@@ -154,6 +173,14 @@ class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
     ) -> T:
         """See `quorum.Client.do`."""
         return await self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    async def do_or_undo(
+        self,
+        act: Callable[[quorum.Client], Awaitable[T]],
+        undo: Callable[[quorum.Client, T], Awaitable[object]],
+    ) -> T:
+        """See `quorum.Client.do_or_undo`. Both functions run in the trio thread."""
+        return await _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
     async def read(
         self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs

@@ -12,7 +12,7 @@ fails, its methods raise the error, and so does the end of its `with` block. See
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import partial
 from math import inf
@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 import quorum
 from quorum.facades import ServerFacade, SessionFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.trio.undo import Claim
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
     ThreadCallers,
@@ -55,6 +56,16 @@ T = TypeVar("T")
 
 def _submit(server: quorum.Server, command: bytes, reply: Reply[Any]) -> None:
     server.submit(command).then(reply)
+
+
+def _wait_claim(callers: ThreadCallers, claim: Claim[T]) -> T:
+    """Return the result of a claim. Undo it if the caller gives up, also while it is on the way."""
+    try:
+        return callers.run(claim.wait)
+    except BaseException:
+        if not callers.portal.ended:
+            callers.portal.call_soon(claim.abandon)
+        raise
 
 
 class _Closable:
@@ -118,6 +129,14 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         """See `quorum.Replica.do`."""
         return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
 
+    def do_or_undo(
+        self,
+        act: Callable[[quorum.Replica[S]], Awaitable[T]],
+        undo: Callable[[quorum.Replica[S], T], Awaitable[object]],
+    ) -> T:
+        """See `quorum.Replica.do_or_undo`. Both functions run in the trio thread."""
+        return _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
+
     def read(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
@@ -149,7 +168,7 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         """Enter a context manager of trio: `with lock.block(batteries.hold) as token`.
 
         Threads cannot be cancelled, so an error of the context manager is raised when the `with`
-        block ends.
+        block ends. Under a lock, call `token.check()` before each step.
         """
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
@@ -160,6 +179,14 @@ class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
     def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.do`."""
         return self.callers.run(lambda: self.inner.do(command, *args, **kwargs))
+
+    def do_or_undo(
+        self,
+        act: Callable[[quorum.Client], Awaitable[T]],
+        undo: Callable[[quorum.Client, T], Awaitable[object]],
+    ) -> T:
+        """See `quorum.Client.do_or_undo`. Both functions run in the trio thread."""
+        return _wait_claim(self.callers, self.inner._claim(act, undo))  # noqa: SLF001 - its facade
 
     def read(self, query: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.read`."""

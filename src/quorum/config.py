@@ -45,6 +45,9 @@ class Config:
         disk_grace: time that a write may take before its server steps down, refuses requests and is
             not ready, so that a stalled disk stops neither the cluster nor its clients. Choose it
             above the longest `fsync` that you accept.
+        stamp_interval: time without an entry after which the leader appends an empty one. If all
+            servers restart, cluster time loses at most this much of an idle period. None: never,
+            but `open_replica` uses 5 s if a command takes a `Moment`.
         commit_delay: time after which an idle leader tells its followers of a commit, unless
             entries or a heartbeat did so before. A smaller value lets readers at followers continue
             sooner; 0 costs one more message for each single write.
@@ -81,6 +84,7 @@ class Config:
     lease_drift: float | None = None
     forward: bool = False
     disk_grace: float = 2.0
+    stamp_interval: float | None = None
     commit_delay: float = 0.005
     thrifty_after: int = 64
     entries_max: int = 1024
@@ -111,6 +115,8 @@ class Config:
             raise ConfigError("lease_drift must not be negative, and needs check_quorum")
         if self.campaign_at_start and (not self.pre_vote or self.lease_drift is not None):
             raise ConfigError("campaign_at_start needs pre_vote, and excludes lease_drift")
+        if self.stamp_interval is not None and self.stamp_interval <= 0:
+            raise ConfigError(f"stamp_interval is {self.stamp_interval} s, must be above 0")
         if self.commit_delay < 0:
             raise ConfigError(f"commit_delay is {self.commit_delay} s, must not be negative")
         if self.disk_grace < self.election_timeout:

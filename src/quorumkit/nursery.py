@@ -1,4 +1,4 @@
-"""A nursery for background tasks."""
+"""Nurseries for background tasks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import trio
 
 from quorumkit.errors import first_error
 
-__all__ = ["background_tasks"]
+__all__ = ["background_tasks", "shielded_tasks"]
 
 
 @asynccontextmanager
@@ -32,3 +32,31 @@ async def background_tasks() -> AsyncIterator[trio.Nursery]:
         raise first_error(group) from failure
     if failure is not None:
         raise failure
+
+
+@asynccontextmanager
+async def shielded_tasks() -> AsyncIterator[trio.Nursery]:
+    """Like `background_tasks`, but the tasks outlive a cancellation until the block has ended.
+
+    So the block can use them to clean up.
+    """
+    opened: list[trio.Nursery] = []
+    is_open, shield = trio.Event(), trio.CancelScope(shield=True)
+
+    async def host() -> None:
+        with shield:
+            async with trio.open_nursery() as nursery:
+                opened.append(nursery)
+                is_open.set()
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    nursery.cancel_scope.cancel()
+
+    async with background_tasks() as outer:
+        try:
+            outer.start_soon(host)
+            await is_open.wait()
+            yield opened[0]
+        finally:
+            shield.cancel()

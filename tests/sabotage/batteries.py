@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from quorum.batteries import leases, lock
 from quorum.trio.remote.service import Service
+from quorum.trio.undo import Claim
+from quorumkit.leased import Leased
 from tests.sabotage.rows import Named, broken
 
 
@@ -31,3 +33,18 @@ def client_command_unchecked(patch):
         return envelope
 
     patch.setattr(Service, "_validated", sabotaged)
+
+
+WAITING = "tests/quorum/batteries/test_waiting.py::"
+
+
+@broken(Named(WAITING + "test_a_wait_for_an_item_can_be_cancelled_at_any_moment"))
+def cancelled_wait_keeps_its_item(patch):
+    """Drops an item that was taken for a caller that is gone."""
+    patch.setattr(Claim, "abandon", lambda _claim: None)
+
+
+@broken(Named(WAITING + "test_a_thread_notices_the_loss_while_the_trio_thread_is_busy"))
+def lease_without_a_clock(patch):
+    """A token is valid until the trio thread says otherwise."""
+    patch.setattr(Leased, "seconds_left", lambda lease: 0.0 if lease._is_over else 1.0)

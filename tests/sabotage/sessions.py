@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from attrs import evolve
 
+from quorum.core import clock
 from quorum.core.state import State
 from quorum.machine import session_snapshot as session_image
 from quorum.machine.session_requests import Request, parse
 from quorum.machine.sessions import Sessions, _Session
 from tests.sabotage.mixes import CRASHES
-from tests.sabotage.rows import Seeds, broken
+from tests.sabotage.rows import Named, Seeds, broken
 
 REPEATED = "Exactly once|State Machine Safety|Linearizability"
 
@@ -73,3 +74,22 @@ def sessions_end_by_local_time(patch):
 def cluster_clock_goes_back(patch):
     """A new leader stamps entries by its own clock, whatever the log's last stamp is."""
     patch.setattr(State, "stamp", lambda state: int(state.now * 1000))
+
+
+CLOCK = "tests/quorum/core/test_clock.py::"
+
+
+@broken(Named(CLOCK + "test_idle_time_survives_a_crash_of_the_leader"))
+def idle_time_lost(patch):
+    """A new leader continues cluster time from the last entry."""
+    patch.setattr(clock, "learn", lambda *_: None)
+
+
+@broken(Named(CLOCK + "test_the_time_of_a_leader_without_our_last_entry_is_not_used"))
+def time_of_any_leader(patch):
+    """A new leader continues the time of a leader that lacked its last entry."""
+
+    def sabotaged(state, _term, time):
+        state.known_time = state.log.last_term, max(time, state.known_time[1])
+
+    patch.setattr(clock, "learn", sabotaged)

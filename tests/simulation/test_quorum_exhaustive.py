@@ -26,7 +26,7 @@ def searched(nodes, depth, **budget):
         ({"requests": 1, "heartbeats": 1}, 27),
         ({"requests": 2, "repeats": 1}, 36),
         ({"reads": 1, "heartbeats": 1}, 25),
-        ({"changes": 1, "heartbeats": 1, "crashes": 1}, 30),
+        ({"changes": 1, "heartbeats": 1, "crashes": 1}, 31),
         ({"protected": True, "heartbeats": 1, "crashes": 1}, 29),
     ],
     ids=["heartbeat", "repeat", "read", "change", "protected"],

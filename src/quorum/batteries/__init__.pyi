@@ -15,6 +15,7 @@ from quorum.batteries.leases import Leases as Leases
 from quorum.batteries.lock import LeaseLost as LeaseLost
 from quorum.batteries.lock import Lock as Lock
 from quorum.batteries.lock import Locks as Locks
+from quorum.batteries.lock import Token as Token
 from quorum.batteries.lock import hold as hold
 from quorum.batteries.lock import lead as lead
 from quorum.batteries.value import Value as Value

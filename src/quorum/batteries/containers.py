@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from attrs import define, field
 
 from quorum import Client, Replica, command
+from quorum.batteries.sizes import size_of
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+TAKE_BYTES_MAX: Final = 4 << 20
+"""The size of the items that one `Queue.take` removes, unless it is only one. A result that is too
+large to be returned would lose them. All replicas must agree on it, so never change it."""
 
 
 @define
@@ -115,18 +120,44 @@ class Queue(Generic[V]):
 
     @command
     def take(self, count: int = 1) -> list[V]:
-        """Remove and return a limited number of items from the front."""
-        return [self.items.popleft() for _ in range(min(count, len(self.items)))]
+        """Remove and return at most `count` items from the front, and about 4 MiB at most."""
+        taken: list[V] = []
+        size = 0
+        while self.items and len(taken) < count:
+            size += size_of(self.items[0]) if count > 1 else 0
+            if taken and size > TAKE_BYTES_MAX:
+                break
+            taken.append(self.items.popleft())
+        return taken
+
+    @command
+    def put_back(self, items: list[V]) -> int:
+        """Undo `take`: add these items at the front, and return the new length."""
+        self.items.extendleft(reversed(items))
+        return len(self.items)
 
     def __len__(self) -> int:
         return len(self.items)
 
 
 async def wait_item(queue: Replica[Queue[V]] | Client) -> V:
-    """Take the first item of a queue; wait until there is one."""
+    """Take the first item of a queue; wait until there is one.
+
+    The queue may also be one of `quorum.aio`. A call that is cancelled, or raises `Unavailable`,
+    takes nothing: an item that was on its way returns to the front (see `Replica.do_or_undo`).
+    """
     while True:
         async for length in queue.watch(Queue.__len__):
             if length:
                 break
-        for item in await queue.do(Queue.take):
+        for item in await queue.do_or_undo(_take, _put_back):
             return item
+
+
+async def _take(queue: Replica[Queue[V]] | Client) -> list[V]:
+    return await queue.do(Queue.take)
+
+
+async def _put_back(queue: Replica[Queue[V]] | Client, items: list[V]) -> None:
+    if items:
+        await queue.do(Queue.put_back, items)

@@ -20,12 +20,16 @@ from typing import Any, Final, Generic, Literal, Self, TypeVar
 from attrs import define, evolve, field, frozen
 
 from quorum import NOW, ClusterRecovered, Expiring, Moment, QuorumError, command
+from quorum.batteries.sizes import size_of
 from quorum.machine.simple_types import record
 
 V = TypeVar("V")
 
 HISTORY_MAX: Final = 1024
 """The number of changes kept for watchers. All replicas must agree on it, so never change it."""
+
+HISTORY_BYTES_MAX: Final = 16 << 20
+"""The size of the keys and values in those changes. The newest change is kept in any case."""
 
 
 class ChangesLost(QuorumError):
@@ -71,6 +75,10 @@ class Leases(Expiring, Generic[V]):
     history: list[Change[V]] = field(factory=list)
     deadlines: list[tuple[float, str]] = field(factory=list)
     """The keys that expire, sorted by time."""
+    history_bytes: int = 0
+
+    def __attrs_post_init__(self) -> None:
+        self.history_bytes = self.history_bytes or sum(map(_size, self.history))  # an old snapshot
 
     @command
     def put(
@@ -141,7 +149,8 @@ class Leases(Expiring, Generic[V]):
         found = [change for change in recent if change.key.startswith(prefix)]
         if len(found) > limit:
             return found[limit].revision - 1, found[:limit]
-        return self.revision if found or behind >= HISTORY_MAX // 16 else after, found
+        kept = HISTORY_MAX if self.history_bytes < HISTORY_BYTES_MAX // 16 else len(self.history)
+        return self.revision if found or behind >= kept // 16 else after, found
 
     def next_expiry(self) -> float | None:
         """See `Expiring.next_expiry`."""
@@ -155,7 +164,7 @@ class Leases(Expiring, Generic[V]):
     def _after_recovery(self, at: Moment) -> None:
         """Skip the revisions that may have been lost, so that all watchers get `ChangesLost`."""
         self.revision = max(self.revision, at.index)
-        self.history.clear()
+        self.history, self.history_bytes = [], 0
 
     def _matches(self, key: str, version: int | None, at: Moment) -> bool:
         """Expire what is due, then compare the key's version."""
@@ -178,7 +187,13 @@ class Leases(Expiring, Generic[V]):
     def _record(self, kind: Literal["put", "deleted", "expired"], key: str, value: V) -> None:
         self.revision += 1
         self.history.append(Change(self.revision, kind, key, value))
-        del self.history[:-HISTORY_MAX]
+        self.history_bytes += _size(self.history[-1])
+        while len(self.history) > (HISTORY_MAX if self.history_bytes <= HISTORY_BYTES_MAX else 1):
+            self.history_bytes -= _size(self.history.pop(0))
+
+
+def _size(change: Change[Any]) -> int:
+    return size_of(change.key) + size_of(change.value)
 
 
 def _deadline(ttl: float, at: Moment) -> float:
@@ -198,8 +213,8 @@ class Changes:
         after: a revision, for example from `Leases.listing`; None: when the iteration begins.
 
     Raises:
-        ChangesLost: the watcher is more than `HISTORY_MAX` changes behind, or the cluster was
-            recovered.
+        ChangesLost: the watcher is more than `HISTORY_MAX` changes or `HISTORY_BYTES_MAX` behind,
+            or the cluster was recovered.
 
     """
 

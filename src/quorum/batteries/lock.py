@@ -6,8 +6,8 @@ async with hold(locks, name="pump"): ...   # one of many locks, by name
 
 **The lease** frees the lock when its holder crashes. It lasts for some seconds of cluster time, and
 is renewed while the block runs. If the holder cannot renew it in time, its block is cancelled
-shortly before another client can acquire the lock. This depends on the clocks, and cancellation
-stops neither threads nor requests in flight.
+shortly before another client can acquire the lock. A thread cannot be cancelled, and calls
+`token.check()` instead. This depends on the clocks, and stops no request in flight.
 
 **The fencing token** makes the lock safe. It increases with each holder. Send it with each request
 to the protected resource, which must reject tokens below the highest one it has seen.
@@ -17,21 +17,38 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from functools import partial
 from logging import WARNING
-from typing import Any, Final
+from typing import Any, Final, Self
 
 import trio
 from attrs import define, field
 
-from quorum import NOW, Client, Moment, QuorumError, Replica, Unavailable, command
+from quorum import (
+    NOW,
+    Client,
+    ClusterRecovered,
+    Moment,
+    QuorumError,
+    Replica,
+    SessionExpired,
+    Unavailable,
+    command,
+)
 from quorum.log import log_event
+from quorumkit.leased import Leased
+from quorumkit.nursery import background_tasks
 
 LEASE: Final = 15.0
 """Seconds until the lock of a crashed holder expires."""
 
 TRUSTED: Final = 0.9
 """The fraction of a lease that its holder relies on, because clock rates may differ by 10 %."""
+
+STAMP_SECONDS: Final = 0.001
+"""The resolution of cluster time. A lease may end this much earlier than its duration says."""
+
+SLOW_ANSWERS_MAX: Final = 8
+"""Answers in a row that may each take over a third of the lease, before `hold` gives up."""
 
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
@@ -42,6 +59,32 @@ RELEASE_SECONDS: Final = 1.0
 
 class LeaseLost(QuorumError):
     """The lease could not be renewed in time: the block was cancelled, others may have the lock."""
+
+
+class Token(int, Leased):
+    """The fencing token of a lock that `hold` has acquired. Use it as any other integer."""
+
+    def __new__(cls, number: int, deadline: float) -> Self:  # noqa: ARG004 - for `__init__`
+        """Make a token whose holder may rely on the lock until `deadline`, on trio's clock."""
+        return super().__new__(cls, number)
+
+    def __init__(self, number: int, deadline: float) -> None:  # noqa: ARG002 - for `__new__`
+        Leased.__init__(self, deadline)
+
+    def __reduce__(self) -> tuple[type[int], tuple[int]]:
+        return int, (int(self),)
+
+    def check(self) -> None:
+        """Raise `LeaseLost` unless the lock is still held. Any thread may call this.
+
+        It raises before another caller can acquire the lock. Call it before each step in a thread,
+        and after code that has blocked the event loop.
+        """
+        if not self.seconds_left():
+            raise LeaseLost(
+                f"the lock with token {self} was released or taken, or its lease could not be "
+                f"renewed in time: another holder may be running: begin again"
+            )
 
 
 @define
@@ -119,28 +162,52 @@ class Locks:
 
 
 class _LockReference:
-    """A reference to a single `Lock`, or to one named lock of `Locks`."""
+    """One caller's requests to a single `Lock`, or to one named lock of `Locks`."""
 
-    def __init__(self, lock: Replica[Any] | Client, name: str | None) -> None:
-        do: Any = _until_answered(lock.do)
-        watch: Any = lock.watch
-        kind = Lock if name is None else Locks
-        names = () if name is None else (name,)
-        self.acquire = partial(do, kind.acquire, *names)
-        self.renew = partial(do, kind.renew, *names)
-        self.release = partial(do, kind.release, *names)
-        self.watch_free = partial(watch, kind.is_free, *names)
+    def __init__(
+        self, lock: Replica[Any] | Client, name: str | None, holder: str, lease: float
+    ) -> None:
+        self._lock: Any = lock
+        self._kind: Any = Lock if name is None else Locks
+        self._names = () if name is None else (name,)
+        self._holder, self.lease = holder, lease
 
+    def trusted_until(self, asked: float) -> float:
+        """Return the time until which a lease lasts at least, if it was asked for at `asked`."""
+        return asked + self.lease * TRUSTED - STAMP_SECONDS
 
-def _until_answered(do: Any) -> Callable[..., Awaitable[Any]]:
-    """Retry a command while no majority answers, so that an outage does not fail the caller."""
-
-    async def call(*args: object) -> Any:
+    async def acquire(self) -> tuple[int, float]:
+        """See `Lock.acquire`. A caller that is cancelled takes nothing."""
         while True:
-            with suppress(Unavailable):
-                return await do(*args)
+            with suppress(SessionExpired, Unavailable):  # an outage does not fail the caller
+                token, left = await self._lock.do_or_undo(self._try, self._give_back)
+                return token, left
 
-    return call
+    async def wait_free(self, seconds: float) -> None:
+        """Wait until the lock is released, or until a lease of so many seconds has ended."""
+        with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Unavailable):
+            async for is_free in self._lock.watch(self._kind.is_free, *self._names):
+                if is_free:
+                    return
+
+    async def renew(self, token: int) -> bool:
+        """See `Lock.renew`. It is harmless to repeat, so this continues until it has an answer."""
+        while True:
+            with suppress(SessionExpired, Unavailable):
+                return bool(await self._lock.do(self._kind.renew, *self._names, token, self.lease))
+
+    async def release(self, token: int) -> None:
+        """Release the lock if a majority answers soon; otherwise its lease will expire."""
+        with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(QuorumError):
+            await self._give_back(self._lock, (token, 0.0))
+
+    async def _try(self, lock: Any) -> tuple[int, float]:
+        token, left = await lock.do(self._kind.acquire, *self._names, self._holder, self.lease)
+        return token, left
+
+    async def _give_back(self, lock: Any, acquired: tuple[int, float]) -> None:
+        if acquired[0]:
+            await lock.do(self._kind.release, *self._names, acquired[0])
 
 
 @asynccontextmanager
@@ -150,11 +217,11 @@ async def hold(
     name: str | None = None,
     holder: str = "",
     lease: float = LEASE,
-) -> AsyncIterator[int]:
+) -> AsyncIterator[Token]:
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
-    If the caller is cancelled just as it acquires the lock, the lock stays held until the lease
-    expires.
+    A caller that is cancelled while it waits takes nothing. The lock is released only after the
+    block has ended.
 
     Args:
         lock: a replica or a client of `Lock` or `Locks`.
@@ -165,38 +232,33 @@ async def hold(
 
     Raises:
         LeaseLost: the lease could not be renewed in time. The block was cancelled.
+            Also raised before the block if the lease is too short for the cluster's round trips.
+        ClusterRecovered: a client has found its cluster recovered. The block was cancelled.
+        ValueError: the lease is not above 0.
         Stopped: the local server has stopped. The block was cancelled.
 
     """
-    one = _LockReference(lock, name)
+    if not lease > 0:
+        raise ValueError(f"lease is {lease} s, must be above 0; the lock was not acquired")
     holder = holder or ("client" if isinstance(lock, Client) else lock.server.id)
-    token, asked = await _acquire(one, holder, lease)
-    problem: Exception | None = None
+    one = _LockReference(lock, name, holder, lease)
+    number, asked = await _acquire(one)
+    token = Token(number, one.trusted_until(asked))
     try:
-        async with trio.open_nursery() as nursery:
-            with trio.CancelScope() as block:
-
-                async def keep() -> None:
-                    nonlocal problem
-                    problem = await _keep(one, token, lease, asked)
-                    block.cancel()
-
-                nursery.start_soon(keep)
-                try:
-                    yield token
-                except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
-                    problem = error
-            nursery.cancel_scope.cancel()
+        async with background_tasks() as nursery:
+            with trio.CancelScope(deadline=token.deadline) as block:
+                nursery.start_soon(_keep, one, token, asked, block)
+                yield token
+            token.check()
     finally:
-        with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(QuorumError):
-            await one.release(token)
-    if problem is not None:
-        raise problem
+        token.end()
+        if not token.is_used_elsewhere:
+            await one.release(number)
 
 
 async def lead(
     lock: Replica[Lock] | Replica[Locks] | Client,
-    work: Callable[[int], Awaitable[object]],
+    work: Callable[[Token], Awaitable[object]],
     *,
     name: str | None = None,
     holder: str = "",
@@ -212,39 +274,50 @@ async def lead(
             async with hold(lock, name=name, holder=holder, lease=lease) as token:
                 await work(token)
                 return
-        except LeaseLost as lost:
+        except (LeaseLost, ClusterRecovered) as lost:
             log_event(WARNING, "lease_lost", "%(error)s", error=str(lost))
+            await trio.sleep(EXPIRY_MARGIN)
 
 
-async def _acquire(lock: _LockReference, holder: str, lease: float) -> tuple[int, float]:
-    """Acquire the lock; return the token and the time at which the request was sent."""
+async def _acquire(lock: _LockReference) -> tuple[int, float]:
+    """Wait for the lock; return the token and the time at which its lease was asked for."""
     while True:
         asked = trio.current_time()
-        token, left = await lock.acquire(holder, lease)
-        while token and trio.current_time() > asked + lease / 3:  # the lease may have expired
+        token, left = await lock.acquire()
+        if not token:
+            await lock.wait_free(left)
+        elif (fresh := await _refresh(lock, token, asked)) is not None:
+            return token, fresh
+
+
+async def _refresh(lock: _LockReference, token: int, asked: float) -> float | None:
+    """Renew a lease whose answer was slow. Return when it was asked for; None if it is lost."""
+    try:
+        for _ in range(SLOW_ANSWERS_MAX):
+            if trio.current_time() < min(asked + lock.lease / 3, lock.trusted_until(asked)):
+                return asked
             asked = trio.current_time()
-            token = token if await lock.renew(token, lease) else 0
-        if token:
-            return token, asked
-        with trio.move_on_after(left + EXPIRY_MARGIN), suppress(Unavailable):
-            async for free in lock.watch_free():
-                if free:
-                    break
+            if not await lock.renew(token):
+                return None
+    except BaseException:
+        await lock.release(token)
+        raise
+    await lock.release(token)
+    raise LeaseLost(
+        f"a lease of {lock.lease} s is too short, because the cluster needs over a third of it to "
+        f"answer; the block did not run: choose a longer lease"
+    )
 
 
-async def _keep(lock: _LockReference, token: int, lease: float, renewed: float) -> QuorumError:
-    """Renew the lease three times per period; return the error that ends the renewals."""
-    while True:
-        await trio.sleep_until(renewed + lease / 3)
-        asked = trio.current_time()
-        with trio.move_on_at(renewed + lease * TRUSTED):
-            try:
-                if await lock.renew(token, lease):
-                    renewed = asked
-                    continue
-            except QuorumError as error:
-                return error
-        return LeaseLost(
-            f"the lock with token {token} was taken, or could not be renewed within {lease} s: the "
-            f"block was cancelled, and another one may run: begin again"
-        )
+async def _keep(lock: _LockReference, token: Token, asked: float, block: trio.CancelScope) -> None:
+    """Renew the lease three times per period, and move the deadline of the block with it."""
+    try:
+        while True:
+            await trio.sleep_until(asked + lock.lease / 3)
+            asked = trio.current_time()
+            if not await lock.renew(int(token)) or not token.seconds_left():
+                return
+            block.deadline = token.deadline = lock.trusted_until(asked)
+    finally:
+        token.end()
+        block.cancel()

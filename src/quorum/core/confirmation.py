@@ -15,7 +15,7 @@ reads use AppendEntries, which they share with the writes of their step.
 
 from __future__ import annotations
 
-from quorum.core import identity, reads, thrift
+from quorum.core import identity, reads, thrift, transfer
 from quorum.core.events import Event, ReadRequested, Received
 from quorum.core.messages import ConfirmLeader, ConfirmReply, NodeId, ServerId
 from quorum.core.state import State
@@ -73,6 +73,7 @@ def on_confirm_leader(state: State, sender: NodeId, message: ConfirmLeader) -> N
     """Answer a request of our own term. A leader never confirms another one."""
     if not state.is_leader:
         state.send(sender, ConfirmReply(message.term, message.round))
+        transfer.note_leader(state, sender)
 
 
 def on_confirm_reply(

@@ -11,7 +11,7 @@ then (see `durability`).
 
 from __future__ import annotations
 
-from quorum.core import forwarding, membership, readiness, reads
+from quorum.core import clock, forwarding, membership, readiness, reads, transfer
 from quorum.core.effects import Role
 from quorum.core.majority import lost, won
 from quorum.core.messages import NodeId, RequestVote, ServerId, TimeoutNow, VoteReply
@@ -56,6 +56,7 @@ def on_peer_stopped(state: State, peer: NodeId) -> None:
 
 def campaign(state: State, *, pre_vote: bool, disrupt: bool = False) -> None:
     """Ask every voter for its vote, or (PreVote) whether it would give it."""
+    state.predecessor = state.leader if disrupt else None
     state.role = Role.FOLLOWER if pre_vote else Role.CANDIDATE
     if not pre_vote:
         state.term += 1
@@ -130,7 +131,8 @@ def on_request_vote(
             state.vote, state.vote_server_id = sender, server_id
             state.hard_changed = True
         state.restart_election_timer()
-    state.send(sender, VoteReply(state.term, granted))
+    time = clock.latest(state) if request.last_term == state.log.last_term else 0
+    state.send(sender, VoteReply(state.term, granted, time=time))
 
 
 def _is_second_bootstrap(state: State, request: RequestVote) -> bool:
@@ -156,6 +158,8 @@ def on_vote_reply(state: State, sender: NodeId, reply: VoteReply, server_id: Ser
     asking = state.pre_voting if reply.pre_vote else state.role is Role.CANDIDATE
     # A granted pre-vote carries the voter's own term, which may be behind ours.
     if asking and (reply.pre_vote or reply.term == state.term):
+        if reply.granted:  # so it answers our request of this term, and our log is unchanged
+            clock.learn(state, state.log.last_term, reply.time)
         state.votes[sender] = reply.granted
         _count(state)
 
@@ -169,6 +173,7 @@ def _count(state: State) -> None:
                 campaign(state, pre_vote=False)
         elif state.role is Role.CANDIDATE:
             become_leader(state)
+            transfer.tell_predecessor(state)
     elif lost(members, state.votes):
         state.pre_voting = False
         if state.role is Role.CANDIDATE:

@@ -81,7 +81,7 @@ class Entries:
     """Index of the first entry; of an empty run, the index it would have."""
     terms: tuple[Term, ...] = ()
     stamps: tuple[int, ...] = ()
-    """Cluster time in milliseconds, given by the leader that appended the entry (see `State`)."""
+    """Cluster time in milliseconds, given by the leader that appended the entry (see `clock`)."""
     kinds: bytes = b""
     payloads: Sequence[bytes] = ()
     """A tuple, except in the log that a journal has loaded (see `quorum.core.payloads`)."""
@@ -312,6 +312,8 @@ class VoteReply:
     pre_vote: bool = False
     removed: bool = False
     """The candidate is not a member any more, and its log does not show that."""
+    time: int = 0
+    """The voter's cluster time, if both logs end in the same term (see `quorum.core.clock`)."""
 
 
 @final
@@ -329,6 +331,8 @@ class AppendEntries:
     entries: Entries
     sent: float = 0.0
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
+    time: int = 0
+    """The same moment in milliseconds of cluster time (see `quorum.core.clock`)."""
 
 
 @final

@@ -121,6 +121,11 @@ class Progress:
         self.snapshot = index
         self._forget_inflight()
 
+    def skip_snapshot(self) -> None:
+        """Stop waiting for a snapshot: a late reply shows that the log has all the peer needs."""
+        self.snapshot = self.match
+        self.probe(self.match + 1)
+
     def _forget_inflight(self) -> None:
         self.inflight.clear()
         self.inflight_bytes = 0

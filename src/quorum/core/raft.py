@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, assert_never
 
 from quorum.config import Config
 from quorum.core import (
+    clock,
     confirmation,
     election,
     forwarding,
@@ -342,6 +343,8 @@ class Raft:
         elif state.now >= state.heartbeat_deadline:
             state.beat = True
             check_quorum(state)
+            if state.is_leader:
+                clock.stamp_if_idle(state)
             for peer in state.peers.values():
                 # The answer is long overdue: a probe got lost, so send another.
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from math import inf
 
-from quorum.core import forwarding, identity, lease, membership, thrift
+from quorum.core import clock, forwarding, identity, lease, membership, thrift
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
 from quorum.core.majority import reached
@@ -24,6 +24,7 @@ from quorum.core.messages import (
     Kind,
     NodeId,
     ServerId,
+    Term,
 )
 from quorum.core.progress import Mode, Progress
 from quorum.core.roles import become_follower
@@ -79,6 +80,7 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         news = entries.slice(agreed + 1, entries.last + 1)
         log.append(news)
         state.note_unsaved(news)
+    clock.learn(state, message.term, message.time)
     # "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     match = entries.last
     if message.commit > state.commit and match > state.commit:
@@ -143,6 +145,8 @@ def on_append_reply(
         if reply.match <= state.log.last_index:  # ignore an index that we never sent
             if peer.matched(reply.match):
                 peer.match_round = state.round
+            if peer.mode is Mode.SNAPSHOT and peer.match + 1 >= state.log.first:
+                peer.skip_snapshot()
             membership.watch_learner(state, sender, peer)
     elif (
         peer.mode is Mode.SNAPSHOT
@@ -226,9 +230,7 @@ def _send_entries(
                 return
             stop = log.fit(peer.next, config.entries_max, config.message_bytes_max)
             run = state.cut(peer.next, stop)
-            message = runs[peer.next] = AppendEntries(
-                state.term, peer.next - 1, previous_term, state.commit, state.round, run, state.now
-            )
+            message = runs[peer.next] = _append_entries(state, previous_term, run)
         state.send(name, message)
         peer.sent(message.entries.last, sum(map(len, message.entries.payloads)))
         peer.told, peer.commit = state.round, state.commit
@@ -246,11 +248,14 @@ def _send_heartbeat(state: State, name: NodeId, peer: Progress) -> None:
     else:
         index = peer.next - 1
     peer.told, peer.commit = state.round, state.commit
-    empty = Entries(index + 1)
-    message = AppendEntries(
-        state.term, index, previous_term, state.commit, state.round, empty, state.now
+    state.send(name, _append_entries(state, previous_term, Entries(index + 1)))
+
+
+def _append_entries(state: State, previous_term: Term, run: Entries) -> AppendEntries:
+    previous, time = run.first - 1, state.stamp()
+    return AppendEntries(
+        state.term, previous, previous_term, state.commit, state.round, run, state.now, time
     )
-    state.send(name, message)
 
 
 def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:

@@ -8,7 +8,7 @@ state for it.
 
 from __future__ import annotations
 
-from quorum.core import forwarding, membership, reads
+from quorum.core import clock, forwarding, membership, reads
 from quorum.core.effects import Refusal, Role
 from quorum.core.majority import reached
 from quorum.core.messages import Kind, NodeId, Term
@@ -21,6 +21,8 @@ ANSWER_TIMEOUTS_MAX = 60
 def become_follower(state: State, term: Term, leader: NodeId | None, because: str) -> None:
     """Convert to follower (§5.1); `leader` is None if it is unknown."""
     assert term >= state.term, "terms never go back"
+    if state.is_leader:
+        clock.learn(state, state.term, state.stamp())
     if term > state.term:
         state.term = term
         state.vote = None  # in the same term a vote stands, whatever else changes
@@ -64,7 +66,7 @@ def become_leader(state: State) -> None:
     state.votes = {}
     state.term_start = state.log.last_index + 1
     state.timeout_now_sent = False
-    state.clock_base, state.clock_origin = state.log.last_stamp, state.now
+    clock.start(state)
     state.uncommitted_bytes = state.log.size(
         max(state.commit + 1, state.log.first), state.log.last_index + 1
     )

@@ -2,12 +2,7 @@
 
 The rules are functions over a `State` in the other files of this package; `raft.py` dispatches
 events to them. This module has their shared helpers: sending, deferring work to the end of the
-step, and the cluster clock.
-
-**The cluster clock.** A leader stamps every entry with cluster time: whole milliseconds that
-continue from its log's last stamp, at the pace of its own clock, from the moment it was elected. So
-cluster time is monotonic across leaders; it pauses while there is no leader; and a deadline written
-as cluster time means the same on every replica, whatever their own clocks say.
+step, and cluster time (see `clock`).
 """
 
 from __future__ import annotations
@@ -129,11 +124,15 @@ class State:
     heard: float = float("-inf")
     """The time of the last message from this term's leader."""
     election_deadline: float = float("inf")
+    known_time: tuple[Term, int] = (0, 0)
+    """A term, and the latest cluster time of its leader that is known here (see `clock`)."""
 
     # Candidates
     votes: dict[NodeId, bool] = field(factory=dict)
     pre_voting: bool = False
     """True during a PreVote round (thesis 9.6)."""
+    predecessor: NodeId | None = None
+    """The leader that asked for this campaign (see `transfer`)."""
 
     # "Volatile state on leaders"
     peers: dict[NodeId, Progress] = field(factory=dict)

@@ -1,14 +1,15 @@
 """Leadership transfer (thesis 3.10).
 
 The leader accepts no proposals, brings the target's log up to date, and sends it TimeoutNow. The
-transfer has succeeded only when the old leader hears that the target leads.
+transfer has succeeded only when the old leader hears that the target leads. An old leader that is
+being removed receives no heartbeats, so the target sends it one ConfirmLeader instead.
 """
 
 from __future__ import annotations
 
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import TransferRequested
-from quorum.core.messages import TimeoutNow
+from quorum.core.messages import ConfirmLeader, NodeId, TimeoutNow
 from quorum.core.state import State, Transfer
 
 
@@ -31,8 +32,7 @@ def pursue(state: State, transfer: Transfer) -> None:
     """Send TimeoutNow when the target is ready, and answer the caller when the outcome is known."""
     still_leads = state.is_leader and state.term == transfer.term
     if state.leader == transfer.to:
-        state.transfer = None
-        state.out.append(Answer(transfer.tag, state.commit))
+        note_leader(state, transfer.to)
     elif not still_leads and not transfer.sent:
         state.transfer = None
         state.refuse(transfer.tag, Refusal.NOT_LEADER)
@@ -43,6 +43,19 @@ def pursue(state: State, transfer: Transfer) -> None:
         transfer.sent = state.timeout_now_sent = True
         transfer.deadline = state.now + state.config.election_timeout
         state.send(transfer.to, TimeoutNow(state.term))
+
+
+def note_leader(state: State, leader: NodeId) -> None:
+    """Report success to the caller of a transfer if its target leads."""
+    if state.transfer is not None and state.transfer.to == leader:
+        state.out.append(Answer(state.transfer.tag, state.commit))
+        state.transfer = None
+
+
+def tell_predecessor(state: State) -> None:
+    """Tell the leader that has handed over that this server leads, unless heartbeats do so."""
+    if state.predecessor is not None and state.predecessor not in state.peers:
+        state.send(state.predecessor, ConfirmLeader(state.term, state.round))
 
 
 def is_ready(state: State, transfer: Transfer) -> bool:

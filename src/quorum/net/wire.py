@@ -59,7 +59,7 @@ from quorum.core.messages import (
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
 
-VERSION = 4
+VERSION = 5
 """The protocol version. Servers of different versions refuse each other in the handshake."""
 
 CHUNK_BYTES_MAX = 1 << 20
@@ -105,11 +105,11 @@ _HELLO, _CHUNK = 0x40, 0x41  # the first two bytes of a Hello are the same in al
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
-_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQd")
+_APPEND_ENTRIES_BODY = struct.Struct("<BBQQQQQdQ")
 _APPEND_REPLY_BODY = struct.Struct("<BBQQBQQQId")
 _CONFIRM_BODY = struct.Struct("<BBQQ")
 _REQUEST_VOTE_BODY = struct.Struct("<BBQQQBB")
-_VOTE_REPLY_BODY = struct.Struct("<BBQBBB")
+_VOTE_REPLY_BODY = struct.Struct("<BBQBBBQ")
 _INSTALL_SNAPSHOT_BODY = struct.Struct("<BBQQ")
 _TIMEOUT_NOW_BODY = struct.Struct("<BBQ")
 _READ_INDEX_BODY = struct.Struct("<BBQQ")
@@ -152,7 +152,7 @@ def _encode(message: Message) -> bytes:
     if type(message) is AppendEntries:
         return _APPEND_ENTRIES_BODY.pack(
             VERSION, _APPEND_ENTRIES, message.term, message.previous_index, message.previous_term,
-            message.commit, message.round, message.sent,
+            message.commit, message.round, message.sent, message.time,
         ) + pack(message.entries)  # fmt: skip
     if type(message) is AppendReply:
         return _APPEND_REPLY_BODY.pack(
@@ -164,8 +164,9 @@ def _encode(message: Message) -> bytes:
         case RequestVote(term, index, last_term, pre_vote, disrupt):
             numbers = (term, index, last_term, pre_vote, disrupt)
             return _REQUEST_VOTE_BODY.pack(VERSION, _REQUEST_VOTE, *numbers)
-        case VoteReply(term, granted, pre_vote, removed):
-            return _VOTE_REPLY_BODY.pack(VERSION, _VOTE_REPLY, term, granted, pre_vote, removed)
+        case VoteReply(term, granted, pre_vote, removed, time):
+            flags = (granted, pre_vote, removed)
+            return _VOTE_REPLY_BODY.pack(VERSION, _VOTE_REPLY, term, *flags, time)
         case InstallSnapshot(term, round_, mark):
             head = _INSTALL_SNAPSHOT_BODY.pack(VERSION, _INSTALL_SNAPSHOT, term, round_)
             return head + pack_mark(mark)
@@ -191,7 +192,7 @@ def _encode(message: Message) -> bytes:
 
 def _read_append_entries(data: bytes) -> AppendEntries:
     numbers = _APPEND_ENTRIES_BODY.unpack_from(data)
-    _, _, term, previous_index, previous_term, commit, round_, sent = numbers
+    _, _, term, previous_index, previous_term, commit, round_, sent, time = numbers
     if not isfinite(sent):
         raise ValueError(f"{sent} is not a time")
     entries = unpack(data[_APPEND_ENTRIES_BODY.size :])
@@ -202,7 +203,7 @@ def _read_append_entries(data: bytes) -> AppendEntries:
         for kind, payload in zip(entries.kinds, entries.payloads, strict=True):
             if kind in _READ_CHANGE:
                 _READ_CHANGE[kind](payload)
-    return AppendEntries(term, previous_index, previous_term, commit, round_, entries, sent)
+    return AppendEntries(term, previous_index, previous_term, commit, round_, entries, sent, time)
 
 
 def _read_append_reply(data: bytes) -> AppendReply:
@@ -230,8 +231,8 @@ def _read_request_vote(data: bytes) -> RequestVote:
 
 
 def _read_vote_reply(data: bytes) -> VoteReply:
-    _, _, term, *flags = _VOTE_REPLY_BODY.unpack(data)
-    return VoteReply(term, *map(_boolean, flags))
+    _, _, term, granted, pre_vote, removed, time = _VOTE_REPLY_BODY.unpack(data)
+    return VoteReply(term, _boolean(granted), _boolean(pre_vote), _boolean(removed), time)
 
 
 def _read_install_snapshot(data: bytes) -> InstallSnapshot:

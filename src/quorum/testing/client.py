@@ -14,6 +14,7 @@ from quorum.testing.simulated_server import replica_at
 from quorum.testing.simulation.trial import Trial
 from quorum.trio.futures import stopped
 from quorum.trio.replica import Replica
+from quorum.trio.undo import Claims
 
 M = TypeVar("M")
 T = TypeVar("T")
@@ -33,12 +34,15 @@ class Client(Caller[M]):
         random: Random,
         noticed: Callable[[trio.Event], Callable[[], None]],
         history: History,
+        *,
+        claims: Claims,
     ) -> None:
         super().__init__(trial, random, noticed)
         self.name = name
         self.notes: dict[str, Any] = history.notes
         """Values that all clients of this run share; empty at first, and a missing one is 0."""
         self._history = history
+        self._claims = claims
         self._replica: Replica[M] | None = None
 
     @property
@@ -52,7 +56,7 @@ class Client(Caller[M]):
             up = [node for node in self._world.nodes.values() if node.up]
             if not up:
                 raise stopped()
-            self._replica = replica_at(self, self.random.choice(up))
+            self._replica = replica_at(self, self.random.choice(up), self._claims)
         return self._replica
 
     def begin(self) -> None:

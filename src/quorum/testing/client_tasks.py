@@ -21,6 +21,7 @@ from quorum.testing.history import History
 from quorum.testing.scheduling import seeded
 from quorum.testing.simulation.invariants import Violation
 from quorum.testing.simulation.trial import Trial, where
+from quorum.trio.undo import Claims
 
 M = TypeVar("M")
 
@@ -118,10 +119,11 @@ class ClientTasks(Generic[M]):
     async def _clients(self) -> None:
         with self._scope:
             async with trio.open_nursery() as nursery:
+                claims = Claims(nursery, inf)
                 for number in range(1, self.size + 1):
                     chance = Random(f"{self.trial.seed} {number}")
                     client: Client[M] = Client(
-                        f"c{number}", self.trial, chance, self.noticed, self.history
+                        f"c{number}", self.trial, chance, self.noticed, self.history, claims=claims
                     )
                     nursery.start_soon(self._repeat, client)
 

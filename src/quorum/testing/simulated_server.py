@@ -8,7 +8,6 @@ client that uses `Client.replica` behaves in the same way: when its server crash
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from math import inf
 from typing import Any, TypeVar, cast
 
 import trio
@@ -27,6 +26,7 @@ from quorum.testing.simulation.node import Node
 from quorum.trio.futures import stopped
 from quorum.trio.replica import LocalClient, Replica
 from quorum.trio.server import Server
+from quorum.trio.undo import Claims
 
 S = TypeVar("S")
 
@@ -115,11 +115,11 @@ class SimulatedServer:
         return self._node
 
 
-def replica_at(caller: Caller[S], node: Node) -> Replica[S]:
+def replica_at(caller: Caller[S], node: Node, claims: Claims) -> Replica[S]:
     """Return the replicated object, as used by an application at this server."""
     simulated = SimulatedServer(caller, node, node.life)
     machine = without_sessions(node.machine)
     if not isinstance(machine, Replicated):
         raise TypeError(f"{type(machine).__name__} has no commands to `do`: use `propose`")
     server, state = cast("Server", simulated), cast("Replicated[Any]", simulated)
-    return Replica(LocalClient(server, state, Checked(machine, every=0), caller.random, inf))
+    return Replica(LocalClient(server, state, Checked(machine, every=0), caller.random, claims))

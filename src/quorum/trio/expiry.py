@@ -15,9 +15,8 @@ from quorum.log import log_event
 from quorum.trio.server import Server
 from quorumkit.nursery import background_tasks
 
-QUIET_SECONDS_MAX: Final = 5.0
-"""The longest time without a log entry while something waits to expire. A new leader continues
-cluster time from the last entry, so an election delays an expiry by this and its own duration."""
+FAILURE_SECONDS: Final = 5.0
+"""The pause after a tick has failed."""
 
 PAUSE_SECONDS_MIN: Final = 0.01
 """The least time between two ticks, so that one tick serves many expiries."""
@@ -47,7 +46,7 @@ async def expire_on_time(
     offset = -inf  # trio's time minus cluster time; the first tick measures it
     while True:
         due = next_expiry()
-        seconds = inf if due is None else min(due + offset - trio.current_time(), QUIET_SECONDS_MAX)
+        seconds = inf if due is None else due + offset - trio.current_time()
         if seconds > 0:
             with trio.move_on_after(seconds):
                 await server.wait_applied(server.applied_index + 1)
@@ -59,5 +58,5 @@ async def expire_on_time(
             pass
         except CommandFailed as error:
             log_event(ERROR, "expiry_failed", "nothing can expire: %(error)s", error=str(error))
-            await trio.sleep(QUIET_SECONDS_MAX)
+            await trio.sleep(FAILURE_SECONDS)
         await trio.sleep(PAUSE_SECONDS_MIN)

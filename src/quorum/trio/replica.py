@@ -6,9 +6,10 @@ async with open_replica("n1", Counter(), storage=storage, links=links) as replic
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from copy import deepcopy
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
@@ -33,6 +34,7 @@ from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server
 from quorum.trio.session import LazySession
+from quorum.trio.undo import Claim, Claims, open_claims
 from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
@@ -48,6 +50,9 @@ RESULT_BYTES_MAX: Final = 8 << 20
 """The size limit of a result. It equals the default for commands, so any stored value can be
 returned. Snapshots contain this number, too."""
 
+STAMP_INTERVAL: Final = 5.0
+"""The default of `Config.stamp_interval` in seconds, for objects that depend on cluster time."""
+
 TIMEOUTS_MAX: Final = 30
 """Election timeouts after which a call without success raises `Unavailable`, by default."""
 
@@ -60,11 +65,12 @@ class Replica(Generic[S]):
     stopped, all methods raise `Stopped`.
     """
 
-    def __init__(self, session: LocalClient, path: Path = ()) -> None:
+    def __init__(self, session: LocalClient, path: Path = (), *, patient: bool = False) -> None:
         self.server: Server = session.server
         """The server in this process: its leader, members and statistics."""
         self._session = session
         self._path = path
+        self._patient = patient
 
     if not TYPE_CHECKING:  # type checkers say so themselves
 
@@ -98,8 +104,22 @@ class Replica(Generic[S]):
         known = machine.find(self._path, command)
         barrier = self._session.read_barrier
         request = await encode_call(machine, barrier, self._path, known, args, kwargs)
-        result: R = known.decode_result(await self._session.propose(request))
+        result: R = known.decode_result(await self._session.propose(request, patient=self._patient))
         return result
+
+    async def do_or_undo(
+        self,
+        act: Callable[[Replica[S]], Awaitable[R]],
+        undo: Callable[[Replica[S], R], Awaitable[object]],
+    ) -> R:
+        """Return the result of `act`; if the caller stops waiting for it, call `undo` with it.
+
+        Use this for a command that takes something, as `wait_item` and `hold` do. Both functions
+        get a replica whose `do` has no timeout, and continue in the background after the caller was
+        cancelled or got `Unavailable`. They fail only if this server stops, or is cut off until its
+        session expires.
+        """
+        return await self._claim(act, undo).wait()
 
     async def read(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -142,8 +162,16 @@ class Replica(Generic[S]):
         chosen = choose(state)
         for name in field_names(state.__class__) or ():
             if getattr(state, name) is chosen:
-                return Replica(self._session, (*self._path, name))
+                return Replica(self._session, (*self._path, name), patient=self._patient)
         raise TypeError(f"{chosen!r:.100} is not the value of a field of {type(state).__name__}")
+
+    def _claim(
+        self,
+        act: Callable[[Replica[S]], Awaitable[R]],
+        undo: Callable[[Replica[S], R], Awaitable[object]],
+    ) -> Claim[R]:
+        patient = Replica[S](self._session, self._path, patient=True)
+        return Claim(self._session.claims, partial(act, patient), partial(undo, patient))
 
     @property
     def _state(self) -> Any:
@@ -182,17 +210,17 @@ class LocalClient:
         machine: Replicated[Any],
         checked: Checked,
         random: Random,
-        timeout: float,
+        claims: Claims,
     ) -> None:
-        self.server, self.machine = server, machine
+        self.server, self.machine, self.claims = server, machine, claims
         self._checked = checked
         self._random = random
-        self._timeout = timeout
-        self._session = LazySession(self._attempt, random, timeout)
+        self._timeout = claims.timeout
+        self._session = LazySession(self._attempt, random, claims.timeout)
 
-    async def propose(self, command: bytes) -> Any:
-        """Have a command applied once, and return its result."""
-        result = await self._session.propose(command)
+    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
+        """Have a command applied once, and return its result; see `Session.propose`."""
+        result = await self._session.propose(command, patient=patient)
         comparison = self._checked.comparison()
         if comparison is not None:  # the servers are due to compare their states
             with suppress(SessionExpired, Unavailable):
@@ -259,6 +287,8 @@ async def open_replica(
     """
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
     machine = Replicated(state, call_bytes_max=config.command_bytes_max - HEADER_BYTES)
+    if machine.uses_moments and config.stamp_interval is None:
+        config = evolve(config, stamp_interval=STAMP_INTERVAL)
     checked = Checked(machine, every=check)
     async with (
         open_server(
@@ -270,8 +300,9 @@ async def open_replica(
             random=random,
         ) as server,
         background_tasks() as nursery,
+        open_claims(timeout) as claims,
     ):
-        session = LocalClient(server, machine, checked, random or Random(), timeout)
+        session = LocalClient(server, machine, checked, random or Random(), claims)
         for path in machine.paths:
             if isinstance(part_of(state, path), Expiring):
                 nursery.start_soon(_expire, Replica(session, path))

@@ -21,7 +21,13 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from quorum.errors import AppliedWithoutResult, CommandFailed, ConfigError, SessionExpired
+from quorum.errors import (
+    AppliedWithoutResult,
+    CommandFailed,
+    ConfigError,
+    SessionExpired,
+    Unavailable,
+)
 from quorum.log import log_event
 from quorum.machine.session_requests import (
     UINT_MAX,
@@ -68,8 +74,8 @@ class Session:
         """Sequence numbers of commands without a result, lowest first."""
         self._room = trio.lowlevel.ParkingLot()
 
-    async def propose(self, command: bytes) -> Any:
-        """Have a command applied once; return its result.
+    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
+        """Have a command applied once; return its result. If `patient`, there is no timeout.
 
         If the caller is cancelled, the command is not sent again. It is applied at most once,
         possibly after the cancellation.
@@ -95,8 +101,9 @@ class Session:
                 command_request(self.id, sequence, self._lowest_in_flight, command)
             )
 
+        timeout = inf if patient else self._timeout
         try:
-            return await retry(attempt, random=self._random, timeout=self._timeout, waited=waited)
+            return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
         finally:
             del self._in_flight[sequence]
             free = self._window - (self._next - self._lowest_in_flight)
@@ -251,12 +258,17 @@ class LazySession:
         self._session: Session | None = None
         self._opening = trio.Lock()
 
-    async def propose(self, command: bytes) -> Any:
+    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
         """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
         while True:
-            session = await self._open()
             try:
-                return await session.propose(command)
+                session = await self._open()
+            except Unavailable:
+                if patient:
+                    continue
+                raise
+            try:
+                return await session.propose(command, patient=patient)
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise

@@ -13,6 +13,7 @@ import trio
 from outcome import Error, Maybe, Value
 
 from quorumkit.bridge.portal import Ended, Portal, Reply, Start, interrupted
+from quorumkit.leased import Leased
 
 P = ParamSpec("P")
 S = TypeVar("S")
@@ -119,12 +120,12 @@ class ContextTask(Generic[T]):
         self,
         manager: AbstractAsyncContextManager[T],
         portal: Portal,
-        on_exit: Callable[[], object] = lambda: None,
+        on_end: Callable[[], object] = lambda: None,
     ) -> None:
         self._manager = manager
         self._portal = portal
-        self._on_exit = on_exit
-        """Called when the context manager has exited, also if it did so by itself."""
+        self._on_end = on_end
+        """Called when the block has to end, before the context manager cleans up."""
         self._leave = trio.Event()
         self._left = trio.Event()
         self._interrupted = False
@@ -152,7 +153,10 @@ class ContextTask(Generic[T]):
             async with self._manager as value:
                 entered = True
                 task_status.started(value)
-                await self._leave.wait()
+                try:
+                    await self._leave.wait()
+                finally:
+                    self._on_end()
         except Exception as error:
             if not entered:
                 raise
@@ -163,8 +167,12 @@ class ContextTask(Generic[T]):
         finally:
             del self._portal.open_blocks[self._leave]
             self._left.set()
-            if entered:
-                self._on_exit()
+
+
+def mark_use(value: object, *, is_used: bool) -> None:
+    """Tell the value of a context manager whether a block outside trio relies on it."""
+    if isinstance(value, Leased):
+        value.is_used_elsewhere = is_used
 
 
 class NumberedItems(Generic[T]):

@@ -12,9 +12,17 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import trio
 from outcome import Maybe
 
-from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
+from quorumkit.bridge.callers import (
+    Callers,
+    ContextTask,
+    Facade,
+    MakeError,
+    NumberedItems,
+    mark_use,
+)
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
+from quorumkit.leased import Leased
 
 A = TypeVar("A")
 F = TypeVar("F")
@@ -78,22 +86,33 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
 
 
 class AsyncioContext(AbstractAsyncContextManager[T]):
-    """A context manager of trio. When it ends by itself, the asyncio block is cancelled."""
+    """A context manager of trio. When it ends by itself, the asyncio block is cancelled.
+
+    A lease is timed in this loop too, so its block ends on time even if the trio thread is busy.
+    """
 
     def __init__(self, callers: AsyncioCallers, manager: AbstractAsyncContextManager[T]) -> None:
         self._callers = callers
         self._task = ContextTask(manager, callers.portal, lambda: callers.call_soon(self._cancel))
         self._exiting = self._cancelled = False
+        self._value: T | None = None
+        self._timer: asyncio.TimerHandle | None = None
 
     async def __aenter__(self) -> T:
         body = asyncio.current_task()
         assert body is not None, "coroutines run in tasks"
         self._body, self._cancelled_before = body, body.cancelling()
         try:
-            return await self._callers.run(self._task.enter)
+            value = self._value = await self._callers.run(self._task.enter)
+            mark_use(value, is_used=True)
+            if isinstance(value, Leased):
+                self._cancel_when_over(value)
+            if self._cancelled:
+                await asyncio.sleep(0)  # raises, so the block does not begin
         except BaseException as error:
             await self.__aexit__(type(error), error, error.__traceback__)
             raise
+        return value
 
     async def __aexit__(
         self,
@@ -102,6 +121,9 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
         traceback: TracebackType | None,
     ) -> bool:
         self._exiting = True
+        mark_use(self._value, is_used=False)
+        if self._timer is not None:
+            self._timer.cancel()
         if self._cancelled and self._body.uncancel() == self._cancelled_before:
             # This object has cancelled the block, and nothing else has.
             error = None if isinstance(error, asyncio.CancelledError) else error
@@ -116,8 +138,15 @@ class AsyncioContext(AbstractAsyncContextManager[T]):
             raise asyncio.CancelledError
         return error is None
 
+    def _cancel_when_over(self, lease: Leased) -> None:
+        if seconds := lease.seconds_left():
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(seconds, self._cancel_when_over, lease)
+        else:
+            self._cancel()
+
     def _cancel(self) -> None:
-        if not self._exiting:
+        if not self._exiting and not self._cancelled:
             self._cancelled = self._body.cancel()
 
 

@@ -21,7 +21,14 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import trio
 from outcome import Maybe
 
-from quorumkit.bridge.callers import Callers, ContextTask, Facade, MakeError, NumberedItems
+from quorumkit.bridge.callers import (
+    Callers,
+    ContextTask,
+    Facade,
+    MakeError,
+    NumberedItems,
+    mark_use,
+)
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
@@ -116,7 +123,12 @@ class ThreadCallers(Callers[Sleeper]):
         """Keep a context manager of trio open for as long as the `with` block."""
         task = ContextTask(manager, self.portal)
         try:
-            yield self.run(task.enter)
+            value = self.run(task.enter)
+            mark_use(value, is_used=True)
+            try:
+                yield value
+            finally:
+                mark_use(value, is_used=False)
         except BaseException as error:
             with suppress(Exception):
                 self._exit(task)

@@ -11,7 +11,6 @@ from quorum.batteries import Change, Changes, ChangesLost, Lease, Leases
 from quorum.batteries.leases import HISTORY_MAX
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing import open_cluster, simulate
-from quorum.trio.expiry import QUIET_SECONDS_MAX
 
 
 @frozen
@@ -70,7 +69,7 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
 
         assert await anext(Changes(leases, after=version)) == Change(2, "expired", "key", "value")
         late = trio.current_time() - began - 20
-        assert -0.001 <= late < (QUIET_SECONDS_MAX + 2 if failover else 0.1)
+        assert -0.001 <= late < (2 if failover else 0.1)
 
 
 async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):

@@ -382,3 +382,33 @@ def test_servers_take_snapshots_of_large_entries_at_different_times(make_group):
     fill(group, "a", 40)
 
     assert len({group.effects(name, Snapshot)[0].mark.index for name in "abc"}) == 3
+
+
+def test_a_follower_waits_for_no_snapshot_if_the_log_has_what_it_needs(make_group):
+    """Its acknowledgements were late, so the leader began a transfer, which never ends here."""
+    group = make_group(config=Config(snapshot_entries=1000, tail_entries=5, thrifty_after=1000))
+    group.elect("a")
+    group.settle()
+    leader, late = group.nodes["a"]._state, []
+
+    def delay_replies(sender, to, message):
+        if sender == "c":
+            late.append((sender, to, message))
+        return sender != "c"
+
+    for number in range(10):
+        group.propose("a", b"%d" % number)
+        group.settle(delay_replies)
+    leader.peers["c"].probe(0)
+    for number in range(2):
+        group.propose("a", b"%d" % number)
+        group.settle(lambda sender, to, _: "c" not in (sender, to))
+    group.step("a", SnapshotRequested())
+    group.pass_time(0.2, lambda sender, to, _: "c" not in (sender, to))
+    assert [order.to for _, order in group.snapshots] == ["c"]
+
+    group.mail += late
+    group.settle()
+    group.pass_time(0.2)
+
+    assert group.applied["c"] == group.applied["a"]

@@ -47,3 +47,14 @@ def test_a_removed_leader_hands_over_at_once(make_group):
         group.propose("a", b"x")
 
     assert group.leader() in ("b", "c")
+
+
+def test_a_leader_that_is_being_removed_learns_that_its_transfer_succeeded(make_group):
+    """It gets no heartbeats from its successor, and still knows that it was removed."""
+    group = make_group()
+    group.elect("a")
+    group.step("a", MembersProposed(98, Members(voters="bc")), TransferRequested(99, "c"))
+    group.settle()
+
+    assert (outcome(group, 99), group.leader()) == ("success", "c")
+    assert group.nodes["a"].statistics().removed

@@ -179,7 +179,7 @@ def test_every_truncation_and_extension_is_refused(message: Message) -> None:
 def test_nothing_is_coerced() -> None:
     """A boolean is 0 or 1, and a field that is absent has no value."""
     reply = bytearray(encode(VoteReply(8, granted=True)))
-    reply[-2] = 2
+    reply[-10] = 2
     with pytest.raises(ProtocolError, match="neither true nor false"):
         decode(bytes(reply))
     absent = bytearray(encode(ReadIndexReply(8, 17, None)))

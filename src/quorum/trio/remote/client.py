@@ -35,7 +35,8 @@ from quorum.trio.remote.channel import Channel, View
 from quorum.trio.remote.methods import check_query, describe
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.session import LazySession
-from quorumkit.nursery import background_tasks
+from quorum.trio.undo import Claim, Claims
+from quorumkit.nursery import shielded_tasks
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -56,8 +57,9 @@ class Status:
 class _Calls:
     """The connection, session and retry policy that a client shares with its parts."""
 
-    def __init__(self, channel: Channel, root: Any, timeout: float) -> None:
-        self.channel, self.root = channel, root
+    def __init__(self, channel: Channel, root: Any, claims: Claims) -> None:
+        timeout = claims.timeout
+        self.channel, self.root, self.claims = channel, root, claims
         self.seconds = min(timeout, TIMEOUT)
         self.timeout, self.view = timeout, View()
         self.backup_lock = trio.Lock()
@@ -75,8 +77,8 @@ class Client:
     The first call after a restore or a recovery of the cluster raises `ClusterRecovered`.
     """
 
-    def __init__(self, calls: _Calls, path: Path = ()) -> None:
-        self._calls, self._path = calls, path
+    def __init__(self, calls: _Calls, path: Path = (), *, patient: bool = False) -> None:
+        self._calls, self._path, self._patient = calls, path, patient
 
     async def do(
         self, command: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -85,8 +87,18 @@ class Client:
         command_of(command)  # raises if it is not marked
         known = describe(self._calls.root, self._path, command)
         request = known.encode_request(self._path, args, kwargs)
-        result: R = known.decode_result(await self._calls.session.propose(request))
+        result: R = known.decode_result(
+            await self._calls.session.propose(request, patient=self._patient)
+        )
         return result
+
+    async def do_or_undo(
+        self,
+        act: Callable[[Client], Awaitable[R]],
+        undo: Callable[[Client, R], Awaitable[object]],
+    ) -> R:
+        """See `Replica.do_or_undo`."""
+        return await self._claim(act, undo).wait()
 
     async def read(
         self, query: Callable[Concatenate[Any, P], R], *args: P.args, **kwargs: P.kwargs
@@ -120,7 +132,7 @@ class Client:
         chosen = choose(_Fields(self._path))
         if not isinstance(chosen, _Fields):
             raise TypeError("`part` needs a function that returns a field of its argument")
-        return Client(self._calls, chosen())
+        return Client(self._calls, chosen(), patient=self._patient)
 
     async def status(self) -> Status:
         """Return the leader and the members."""
@@ -160,6 +172,14 @@ class Client:
             mark = unpack_mark(packed)
             await write_backup(FilePath(path), mark, _RemoteSnapshot(calls, mark.index, size), disk)
         return mark.index
+
+    def _claim(
+        self,
+        act: Callable[[Client], Awaitable[R]],
+        undo: Callable[[Client, R], Awaitable[object]],
+    ) -> Claim[R]:
+        patient = Client(self._calls, self._path, patient=True)
+        return Claim(self._calls.claims, partial(act, patient), partial(undo, patient))
 
     async def _change(self, old: str, new: str, address: str) -> Index:
         in_doubt = False
@@ -279,9 +299,11 @@ async def connect(
 
     """
     servers = servers.split(",") if isinstance(servers, str) else servers
-    async with background_tasks() as nursery:
-        calls = _Calls(Channel(servers, tls, nursery), state_type, timeout)
+    async with shielded_tasks() as nursery:
+        claims = Claims(nursery, timeout)
+        calls = _Calls(Channel(servers, tls, nursery), state_type, claims)
         try:
             yield Client(calls)
         finally:
+            await claims.finish()
             await calls.session.close()

@@ -1,0 +1,48 @@
+"""Cluster time: the milliseconds with which a leader stamps its entries.
+
+A deadline in cluster time means the same on every replica, whatever their own clocks say. Cluster
+time runs at the pace of the leader's clock (`State.stamp`), and stands still while there is no
+leader. It never runs faster than the leaders' clocks, so a lease never ends early.
+
+A new leader continues from the latest time that it knows. The log alone would lose all the time
+since its last entry, so there are three more sources:
+
+1. Each AppendEntries carries the leader's time, also a heartbeat.
+2. Each vote carries the voter's time, for a candidate that has restarted.
+3. With `Config.stamp_interval`, an idle leader appends no-op entries, for a restart of all servers.
+
+Only a time of the term of the log's last entry is used. The leader of another term may not have had
+that entry, so its time may be ahead of the entry's stamp by more than has passed.
+"""
+
+from __future__ import annotations
+
+from quorum.core.messages import Kind, Term
+from quorum.core.state import State
+
+
+def learn(state: State, term: Term, time: int) -> None:
+    """Record that the clock of this term's leader has reached `time`."""
+    if term == state.log.last_term and (term, time) > state.known_time:
+        state.known_time = term, time
+
+
+def latest(state: State) -> int:
+    """Return the latest cluster time from which this server's log may continue."""
+    term, time = state.known_time
+    return max(state.log.last_stamp, time if term == state.log.last_term else 0)
+
+
+def start(state: State) -> None:
+    """Start the clock of a new leader."""
+    state.clock_base, state.clock_origin = latest(state), state.now
+
+
+def stamp_if_idle(state: State) -> None:
+    """Append a no-op entry if the leader has appended nothing for `Config.stamp_interval`."""
+    interval = state.config.stamp_interval
+    if interval is None or state.founding or state.is_handing_over:
+        return
+    is_idle = state.commit == state.log.last_index
+    if is_idle and state.stamp() - state.log.last_stamp >= interval * 1000:
+        state.append(Kind.NOOP, (b"",))

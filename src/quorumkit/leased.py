@@ -1,0 +1,32 @@
+"""The value of a context manager whose block may run only until a deadline, such as a lock."""
+
+from __future__ import annotations
+
+import trio
+
+
+class Leased:
+    """A deadline on trio's clock that any thread can read, even while the trio thread is busy.
+
+    It is created in the trio thread. Once it has been seen to be over, it stays over.
+    """
+
+    def __init__(self, deadline: float) -> None:
+        self.deadline = deadline
+        """The time until which the block may run. A renewal moves it."""
+        self.is_used_elsewhere = False
+        """True while the block runs in asyncio or in a thread. If the context manager is cancelled
+        meanwhile, that block has not ended yet, so nothing may be released."""
+        self._clock = trio.lowlevel.current_clock()
+        self._is_over = False
+
+    def seconds_left(self) -> float:
+        """Return the time until the deadline; 0 if the lease is over."""
+        seconds = self.deadline - self._clock.current_time()
+        if seconds <= 0:
+            self._is_over = True
+        return 0.0 if self._is_over else seconds
+
+    def end(self) -> None:
+        """End the lease before its deadline."""
+        self._is_over = True
