@@ -20,6 +20,10 @@ groups:
         expr: increase(quorum_snapshots_not_saved_total[15m]) > 0
         annotations:
           summary: "{{ $labels.server }} cannot save a snapshot: free some space, or its log grows"
+      - alert: StateDiffers
+        expr: quorum_state_differs > 0
+        annotations:
+          summary: "{{ $labels.server }} has another state than other servers; its log has the entries"
   - name: catalog
     rules:
       - alert: ChecksCritical

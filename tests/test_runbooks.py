@@ -34,7 +34,7 @@ STORIES = {
         "Remove a server",
         "A majority is lost for good",
     ),
-    "a bad disk": ("A disk is lost, or damaged",),
+    "a bad disk": ("A disk is lost, or damaged", "Replicas differ"),
     "wrong data": ("Back up", "Restore a backup", "Rebuild the cluster"),
 }
 """Runbooks that are followed one after the other, by three servers that are healthy at the

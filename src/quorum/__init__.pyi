@@ -15,6 +15,7 @@ from quorum.core.messages import SnapshotMark as SnapshotMark
 from quorum.core.messages import Term as Term
 from quorum.core.raft import Raft as Raft
 from quorum.core.raft import Statistics as Statistics
+from quorum.core.state import Difference as Difference
 from quorum.errors import AlreadyFounded as AlreadyFounded
 from quorum.errors import AppliedWithoutResult as AppliedWithoutResult
 from quorum.errors import ChangeRefused as ChangeRefused
@@ -34,6 +35,7 @@ from quorum.errors import QuorumError as QuorumError
 from quorum.errors import ServerRemoved as ServerRemoved
 from quorum.errors import SessionExpired as SessionExpired
 from quorum.errors import SnapshotFailed as SnapshotFailed
+from quorum.errors import StateDiffers as StateDiffers
 from quorum.errors import Stopped as Stopped
 from quorum.errors import StorageError as StorageError
 from quorum.errors import Superseded as Superseded
@@ -49,7 +51,9 @@ from quorum.machine.migrations import migration as migration
 from quorum.machine.replicated_object import Replicated as Replicated
 from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
+from quorum.machine.state_machine import Comparable as Comparable
 from quorum.machine.state_machine import Failed as Failed
+from quorum.machine.state_machine import LargeState as LargeState
 from quorum.machine.state_machine import Migrates as Migrates
 from quorum.machine.state_machine import NoticesRecovery as NoticesRecovery
 from quorum.machine.state_machine import RestoresInChunks as RestoresInChunks

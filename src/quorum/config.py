@@ -29,8 +29,7 @@ class Config:
             servers that hear a leader ignore candidates. Together with `pre_vote` this keeps a
             partly connected cluster available. Disable it only to study Raft.
         priority: above 0, at most 1. A server with priority 0.5 waits twice as long before an
-            election, so that others are preferred. This is the one setting that may differ between
-            the servers.
+            election, so that others are preferred. This may differ between the servers.
         campaign_at_start: a server asks for pre-votes as soon as it starts, so that a cluster that
             restarts does not wait for an election timeout. Servers that have a leader refuse.
             Needs `pre_vote`, and excludes `lease_drift`.
@@ -72,6 +71,10 @@ class Config:
         catch_up_bytes_max: memory for older entries that a leader keeps beyond `tail_entries`,
             because a follower needs them after the snapshot that it is receiving. It should exceed
             what is written while a snapshot is sent and restored.
+        fork: a large replicated object is serialized in a forked child process, for snapshots and
+            for the comparison of replicas. Without it a thread does so, and commands wait
+            meanwhile; heartbeats continue. A process that has threads of a native library, such as
+            gRPC, never forks, nor does any outside Linux. This may differ between the servers.
 
     """
 
@@ -98,6 +101,7 @@ class Config:
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
     catch_up_bytes_max: int = 1 << 30
+    fork: bool = True
 
     def __attrs_post_init__(self) -> None:
         for attribute in fields(type(self)):

@@ -8,6 +8,7 @@ QuorumError
 │   ├── ChangeRefused        the configuration or leadership was not changed; see `reason`
 │   ├── Superseded           written, then replaced by another leader's entry: it never happens
 │   ├── Unavailable          no success in time, for example because too many voters are down
+│   │   └── StateDiffers     this server's state is not that of the majority; ask another one
 │   └── Indeterminate        may have happened, may still happen
 ├── CommandFailed            applied, and the machine answered with an error (on every replica)
 ├── AppliedWithoutResult     applied, and done; only its result cannot be given
@@ -95,6 +96,13 @@ class Unavailable(ProposalError):
     def __init__(self, message: str, *, never_happened: bool = True) -> None:
         super().__init__(message)
         self.never_happened = never_happened
+
+
+class StateDiffers(Unavailable):
+    """This server's state differs from that of the majority, so it answers no command or read.
+
+    Ask another server, and repair this one: see "Replicas differ" in `docs/operations.md`.
+    """
 
 
 class CommandFailed(QuorumError):

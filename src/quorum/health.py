@@ -43,6 +43,9 @@ class Readiness:
     applied: Index
     behind: int
     """Committed entries that the state machine here has not applied."""
+    difference: str = ""
+    """How the state differs from that of other servers; empty if it is not known to. If no state
+    has a majority, the server is ready nevertheless."""
 
 
 def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
@@ -57,6 +60,7 @@ def check(statistics: Statistics, *, behind_max: int = BEHIND_MAX) -> Readiness:
         term=statistics.term,
         applied=statistics.applied,
         behind=behind,
+        difference=str(statistics.difference or ""),
     )
 
 
@@ -65,6 +69,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return "this server was removed from the cluster"
     if statistics.stalled:
         return "the disk has stalled: a write is under way for longer than disk_grace"
+    if statistics.difference is not None and statistics.difference.outvoted:
+        return str(statistics.difference)
     if statistics.leader is None:
         return _why_no_leader(statistics)
     if not statistics.caught_up:

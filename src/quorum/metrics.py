@@ -44,6 +44,7 @@ GAUGES = {
     "snapshot_index": "Index of the last entry that the current snapshot covers.",
     "durable": "Index of the last entry that is on the disk.",
     "members_index": "Index of the current configuration.",
+    "compared": "Index of the last entry after which a majority had this server's state.",
     "version": "Version of the machine by which commands are applied.",
     "uncommitted_bytes": "Payload bytes in a leader's log that no majority has yet.",
 }
@@ -101,6 +102,9 @@ def _of_statistics(statistics: Statistics) -> Iterator[Metric]:
     )
     text = "Voters that do not answer this server; 0 for a follower with a leader."
     yield _gauge("silent_voters", text, server, len(statistics.silent))
+    difference = statistics.difference
+    text = "0 normally; 1 if states differ and none has a majority; 2 if this server is outvoted."
+    yield _gauge("state_differs", text, server, 1 + difference.outvoted if difference else 0)
     role = GaugeMetricFamily("quorum_role", "1 for the server's role.", labels=("server", "role"))
     for each in Role:
         role.add_metric((server, each.value), each is statistics.role)

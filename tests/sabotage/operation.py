@@ -191,4 +191,4 @@ def every_round_remembered(patch):
 )
 def snapshot_not_verified(patch):
     """Lets a snapshot replace the log without reading it back."""
-    patch.setattr(ObjectSnapshots, "_verified", ObjectSnapshots.encode)
+    patch.setattr(ObjectSnapshots, "take", ObjectSnapshots.encode)

@@ -34,6 +34,8 @@ class Refusal(Enum):
     """This server gets no more entries; ask another one."""
     STALLED = "the disk has stalled"
     """A write takes longer than `Config.disk_grace`; ask another server."""
+    DIFFERS = "the state of this server differs from that of the majority"
+    """Its results would be wrong; ask another server."""
     OVERLOADED = "overloaded"
     """Too many bytes wait for a majority (`Config.uncommitted_bytes_max`): back off."""
     TRANSFERRING = "leadership is being handed over"

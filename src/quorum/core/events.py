@@ -9,6 +9,7 @@ from attrs import field, frozen
 from quorum.core.messages import (
     ANONYMOUS,
     ClusterId,
+    Digest,
     Entries,
     Identity,
     Index,
@@ -163,6 +164,15 @@ class Applied:
 
 
 @frozen
+class Digested:
+    """The driver has taken a digest of the state machine (see `quorum.core.comparison`)."""
+
+    digest: Digest
+    environment: str = ""
+    """See `ServerDigests.environment`."""
+
+
+@frozen
 class Compacted:
     """A local snapshot at this mark is durable, so the log before it can be discarded (§7)."""
 
@@ -213,6 +223,7 @@ Event: TypeAlias = (
     | MembersProposed
     | UpgradeProposed
     | TransferRequested
+    | Digested
     | Compacted
     | NotCompacted
     | SnapshotRequested

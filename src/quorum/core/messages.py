@@ -43,6 +43,15 @@ NAME_BYTES_MAX = 255
 ID_LENGTH_MAX = 32
 """Characters in a server ID or cluster ID."""
 
+DIGEST_BYTES = 16
+"""The size of the hash of a state."""
+
+DIGESTS_MAX = 16
+"""Digests of one server in a message."""
+
+ENVIRONMENT_LENGTH_MAX = 1024
+"""Characters in the description of a server's interpreter."""
+
 
 class Kind(IntEnum):
     """The type of an entry; one byte in the `kinds` column."""
@@ -435,6 +444,39 @@ class ForwardReply:
     """Why nothing was written: the name of a `quorum.core.effects.Refusal`."""
 
 
+@frozen
+class Digest:
+    """A summary of one server's state machine after the entry at `index`."""
+
+    index: Index
+    state: bytes
+    """A hash of the state."""
+    start: Index = 0
+    """The index of the snapshot from which the server has applied entries."""
+    results: int = 0
+    """The sum of the checksums of all results since `start`."""
+    format: int = 0
+    """A checksum of the way in which the state was encoded. Only equal formats are compared."""
+
+
+@frozen
+class ServerDigests:
+    """The newest digests of one server, oldest first."""
+
+    server: NodeId
+    environment: str
+    """The settings of its interpreter, one in each line (see `quorum.machine.environment`)."""
+    digests: tuple[Digest, ...]
+
+
+@frozen
+class Digests:
+    """All digests that the leader knows, or a follower's own (see `quorum.core.comparison`)."""
+
+    term: Term
+    rows: tuple[ServerDigests, ...]
+
+
 Message: TypeAlias = (
     AppendEntries
     | AppendReply
@@ -448,4 +490,5 @@ Message: TypeAlias = (
     | ReadIndexReply
     | Forward
     | ForwardReply
+    | Digests
 )

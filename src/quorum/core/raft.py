@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, assert_never
 from quorum.config import Config
 from quorum.core import (
     clock,
+    comparison,
     confirmation,
     election,
     forwarding,
@@ -40,6 +41,7 @@ from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, 
 from quorum.core.events import (
     Applied,
     Compacted,
+    Digested,
     Event,
     MembersProposed,
     NotCompacted,
@@ -63,6 +65,7 @@ from quorum.core.messages import (
     AppendReply,
     ConfirmLeader,
     ConfirmReply,
+    Digests,
     Forward,
     ForwardReply,
     Identity,
@@ -217,6 +220,8 @@ class Raft:
                 versions.on_upgrade_proposed(state, event)
             case TransferRequested():
                 transfer.on_transfer_requested(state, event)
+            case Digested():
+                comparison.on_digested(state, event)
             case Compacted():
                 snapshots.on_compacted(state, event.mark)
             case NotCompacted():
@@ -278,6 +283,8 @@ class Raft:
                 forwarding.on_forward_reply(state, message)
             case TimeoutNow():
                 election.on_timeout_now(state, sender, message)
+            case Digests():
+                comparison.on_digests(state, sender, message)
             case ReadIndexReply():
                 reads.on_read_index_reply(state, message)
             case _ as never:
@@ -345,6 +352,7 @@ class Raft:
             check_quorum(state)
             if state.is_leader:
                 clock.stamp_if_idle(state)
+                comparison.exchange_if_due(state)
             for peer in state.peers.values():
                 # The answer is long overdue: a probe got lost, so send another.
                 peer.paused = peer.paused and peer.mode is not Mode.PROBE

@@ -48,7 +48,7 @@ def leased_index(state: State) -> tuple[Index, float]:
 
     The lease stands for steps 1 and 3. The answer is valid until the next step.
     """
-    is_ready = state.leader == state.id and state.applied >= state.commit
+    is_ready = state.leader == state.id and state.applied >= state.commit and not state.outvoted
     return state.commit, lease_end(state) if is_ready else float("-inf")
 
 
@@ -136,7 +136,10 @@ def answer(state: State) -> None:
         return
     for _ in range(len(waiting)):
         index, tags = waiting.popleft()
-        if index <= state.applied:
+        if state.outvoted:
+            for tag in tags:
+                state.refuse(tag, Refusal.DIFFERS)
+        elif index <= state.applied:
             for tag in tags:
                 state.out.append(Answer(tag, index))
         else:

@@ -33,7 +33,9 @@ from quorum.core.state import State
 
 def on_proposed(state: State, event: Proposed) -> None:
     """Append a client's commands to our log, if we lead (Figure 2, Leaders)."""
-    if state.leader is None:
+    if state.outvoted:
+        state.refuse(event.tag, Refusal.DIFFERS)
+    elif state.leader is None:
         state.refuse(event.tag, Refusal.NOT_LEADER)
     elif not state.is_leader:
         if state.config.forward:
@@ -262,8 +264,10 @@ def _send_snapshot(state: State, name: NodeId, peer: Progress) -> None:
     """Send the snapshot that has replaced the entries that the peer needs (§7).
 
     If the peer is silent, or still receives an earlier snapshot, try again at the next heartbeat.
+    A leader that is outvoted does not spread its state; the next leader sends the snapshot.
     """
-    if name in state.sending or state.now - peer.contact >= state.config.election_timeout:
+    is_silent = state.now - peer.contact >= state.config.election_timeout
+    if name in state.sending or is_silent or state.outvoted:
         peer.paused = True
         return
     mark = state.log.mark

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from quorum.config import Config
 from quorum.core.durability import DurabilityGate
@@ -21,12 +21,14 @@ from quorum.core.messages import (
     ANONYMOUS,
     AppendReply,
     ClusterId,
+    Digest,
     Entries,
     Identity,
     Index,
     Kind,
     Message,
     NodeId,
+    ServerDigests,
     ServerId,
     SnapshotMark,
     Term,
@@ -77,6 +79,48 @@ class Transfer:
     deadline: float
     term: Term
     sent: bool = False
+
+
+@frozen
+class Difference:
+    """This server's state is not that of some others. `str` gives it as a sentence."""
+
+    first: Index
+    last: Index
+    """The difference arose at one of the entries `first` to `last`, or outside any command."""
+    others: tuple[NodeId, ...]
+    """The servers that have another state."""
+    outvoted: bool
+    """True if they are a majority with one state. False if no state has a majority."""
+
+    def __str__(self) -> str:
+        names = ", ".join(self.others)
+        others = f"the majority ({names})" if self.outvoted else names
+        return (
+            f"its state differs from that of {others}, since one of the entries {self.first} to "
+            f"{self.last}"
+        )
+
+
+@define
+class Comparison:
+    """What a server knows about the states of the replicas (see `comparison`)."""
+
+    own: dict[Index, tuple[Digest, float]] = field(factory=dict)
+    """Our digests, oldest first, each with the time at which it was reported."""
+    environment: str = ""
+    others: dict[NodeId, ServerDigests] = field(factory=dict)
+    decided: Index = 0
+    """The newest index at which some state had a majority."""
+    agreed: Index = 0
+    """The newest index at which our state had a majority."""
+    difference: Difference | None = None
+    results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)
+    """For each peer: both `Digest.start`, the last compared index, and the gap between the sums."""
+    environments: dict[NodeId, str] = field(factory=dict)
+    """The environment of each peer that was last compared with ours."""
+    next_exchange: float = float("-inf")
+    next_hand_over: float = float("-inf")
 
 
 @define(kw_only=True)
@@ -175,6 +219,11 @@ class State:
     """True once the state machine has applied `catch_up_goal`."""
     catch_up_goal: Index = 0
     """The index that must be applied to count as caught up; 0 if unknown."""
+
+    # The comparison of replicas (see `comparison`)
+    comparison: Comparison = field(factory=Comparison)
+    outvoted: bool = False
+    """True if a majority has another state. Each read and each command asks."""
 
     # Reads
     reads: deque[Read] = field(factory=deque)

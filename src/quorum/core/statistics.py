@@ -8,7 +8,7 @@ from quorum.core import readiness
 from quorum.core.effects import Role
 from quorum.core.lease import lease_end
 from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
-from quorum.core.state import State
+from quorum.core.state import Difference, State
 
 
 @frozen
@@ -62,6 +62,10 @@ class Statistics:
     """Identifies this server's data directory."""
     cluster_id: ClusterId
     """Identifies the cluster; empty before its bootstrap."""
+    compared: Index = 0
+    """The newest index at which a majority is known to have had this server's state."""
+    difference: Difference | None = None
+    """How this server's state differs from that of others; None if it is not known to."""
 
 
 def statistics_of(state: State) -> Statistics:
@@ -98,4 +102,6 @@ def statistics_of(state: State) -> Statistics:
         awaited_cluster="" if log.last_index else state.known_cluster,
         server_id=state.identity.server_id,
         cluster_id=log.members.cluster_id,
+        compared=state.comparison.agreed,
+        difference=state.comparison.difference,
     )

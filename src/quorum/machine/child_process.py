@@ -5,6 +5,9 @@ copy takes as long as the snapshot. `fork` gives a copy-on-write image within mi
 child closes all files of its parent, only computes, and writes its result to a pipe:
 
     succeeded u8 · length u64 · the data, or the text of the error
+
+A library with threads of its own, such as gRPC, starts them again in the child, where they fail
+without their files. So a process that has such threads does not fork.
 """
 
 from __future__ import annotations
@@ -14,13 +17,18 @@ import os
 import select
 import signal
 import struct
+import threading
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Final, NoReturn
 
 SECONDS_MAX: Final = 1800
-"""The child ends after this time, also if it waits for a lock that another thread held."""
+"""The child ends after this time, also if its parent has died."""
+
+IDLE_POLLS_MAX: Final = 50
+"""A child that sleeps at so many polls in a row waits for a lock that another thread held."""
 
 POLL_MILLISECONDS: Final = 100
 """While the child works, an empty chunk is yielded this often, so that the reader can stop."""
@@ -29,11 +37,24 @@ _HEADER = struct.Struct("<?Q")
 _READ_BYTES: Final = 1 << 16
 
 
+class ChildLost(Exception):
+    """The child process has died or hangs, for a reason outside the function that it calls."""
+
+
+def can_fork() -> bool:
+    """Return whether the system shows this process's threads, and all of them are Python's."""
+    try:
+        running = {int(task.name) for task in Path("/proc/self/task").iterdir()}
+    except OSError:
+        return False
+    return running <= {thread.native_id for thread in threading.enumerate()}
+
+
 def chunks_from_child(make: Callable[[], bytes]) -> Iterator[bytes]:
     """Call `make` on an image of this process as it is now, and return its result in chunks.
 
     Raises `OSError` if no process can be started. The iterator raises `ValueError` if `make` has
-    failed, or the child was killed. The child ends when the iterator is dropped.
+    failed, and `ChildLost`. The child ends when the iterator is dropped.
     """
     chunks = _run(make)
     next(chunks)
@@ -46,13 +67,13 @@ def _run(make: Callable[[], bytes]) -> Iterator[bytes]:
     try:
         try:
             with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-                pid = os.fork()  # Python warns about locks of other threads: see SECONDS_MAX
+                pid = os.fork()  # Python warns about locks of other threads: see IDLE_POLLS_MAX
             if pid == 0:
                 _be_child(make, writer)
         finally:
             os.close(writer)
         yield b""
-        yield from _read_result(reader)
+        yield from _read_result(reader, pid)
     finally:
         os.close(reader)
         with suppress(ChildProcessError, ProcessLookupError):  # the application may reap children
@@ -80,10 +101,14 @@ def _be_child(make: Callable[[], bytes], writer: int) -> NoReturn:
         os._exit(0)
 
 
-def _read_result(reader: int) -> Iterator[bytes]:
+def _read_result(reader: int, pid: int) -> Iterator[bytes]:
     poll = select.poll()
     poll.register(reader, select.POLLIN)
+    idle_polls = 0
     while not poll.poll(POLL_MILLISECONDS):
+        idle_polls = idle_polls + 1 if _is_asleep(pid) else 0
+        if idle_polls >= IDLE_POLLS_MAX:
+            raise ChildLost("the process hangs, probably at a lock or in a library's fork handler")
         yield b""
     succeeded, size = _HEADER.unpack(b"".join(_read(reader, _HEADER.size)))
     if not succeeded:
@@ -91,10 +116,20 @@ def _read_result(reader: int) -> Iterator[bytes]:
     yield from _read(reader, size)
 
 
+def _is_asleep(pid: int) -> bool:
+    try:
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].startswith(b"S")
+    except OSError:
+        return False
+
+
 def _read(reader: int, size: int) -> Iterator[bytes]:
     while size:
         chunk = os.read(reader, min(size, _READ_BYTES))
         if not chunk:
-            raise ValueError("the process that serializes the state was killed; is memory short?")
+            raise ChildLost(
+                "the process ended without a result; a library's fork handler may have crashed it, "
+                "or the system may have killed it for lack of memory"
+            )
         size -= len(chunk)
         yield chunk

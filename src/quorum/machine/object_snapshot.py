@@ -3,31 +3,23 @@
 from __future__ import annotations
 
 import io
-import os
 from collections.abc import Iterator
-from contextlib import suppress
-from functools import partial
 from typing import Any, Final, get_args, get_type_hints
 
 import cbor2
 
 from quorum.errors import ConfigError, MachineTooOld
-from quorum.machine.child_process import chunks_from_child
 from quorum.machine.conversion import Form
 from quorum.machine.local_errors import raise_if_local
-from quorum.machine.object_graph import difference, field_names, has_more_values
+from quorum.machine.object_graph import difference, field_names
 from quorum.machine.schema import Schema
 from quorum.machine.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.machine.shared_objects import name_of, share, shared_places
 from quorum.machine.simple_types import filled
-from quorum.machine.state_machine import SnapshotData
 from quorum.machine.translation import Untranslatable
 
 STATE_DEPTH_MAX: Final = 200
 """Levels of nesting in a state. Deeper ones come too close to Python's recursion limit."""
-
-INLINE_VALUES_MAX: Final = 4000
-"""A state of more values is serialized in a child process, so that the event loop goes on."""
 
 _SCHEMA_KEY: Final = ""
 """The key of the schema in force among the fields of a snapshot. No field has this name."""
@@ -54,7 +46,7 @@ class ObjectSnapshots:
             self._form = Form(annotation)
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
-            self._verified(state, None)
+            self.take(state, None)
         except Exception as error:  # noqa: BLE001 - reported as a ConfigError
             raise ConfigError(
                 f"a {self._name} cannot be put into a snapshot, {place}{error!s:.400}"
@@ -76,13 +68,10 @@ class ObjectSnapshots:
                 raise
         return _dumps({**plain, _SCHEMA_KEY: schema.data})
 
-    def take(self, state: object, schema: SchemaInForce | None, *, strict: bool) -> SnapshotData:
-        """Return a verified snapshot. This call, or its chunks, raise `ValueError` otherwise."""
-        make = partial(self._verified, state, schema, strict=strict)
-        if hasattr(os, "fork") and has_more_values(state, INLINE_VALUES_MAX):
-            with suppress(OSError):  # to block is better than to let the log grow for ever
-                return chunks_from_child(make)
-        return make()
+    def encode_shared(self, state: object, schema: SchemaInForce | None) -> bytes:
+        """Return only the fields that the schema in force has, whatever values the others have."""
+        plain = self._form.plain(state)
+        return _dumps(plain if schema is None else schema.project(STATE, plain))
 
     def read(self, chunks: Iterator[bytes]) -> tuple[Any, SchemaInForce | None]:
         """Return the object in a snapshot and the schema in force, or raise `MachineTooOld`."""
@@ -111,9 +100,8 @@ class ObjectSnapshots:
                 share(state, cbor2.load(source))
         return state, schema
 
-    def _verified(
-        self, state: object, schema: SchemaInForce | None, *, strict: bool = False
-    ) -> bytes:
+    def take(self, state: object, schema: SchemaInForce | None, *, strict: bool = False) -> bytes:
+        """Return a snapshot that was read back and compared, or raise `ValueError`."""
         shared = shared_places(state)
         try:
             data = self.encode(state, schema, strict=strict) + (_dumps(shared) if shared else b"")

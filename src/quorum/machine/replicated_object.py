@@ -49,13 +49,16 @@ from quorum.machine.commands import (
 )
 from quorum.machine.local_errors import describe, raise_if_local
 from quorum.machine.migrations import migrations_of
-from quorum.machine.object_graph import field_names
+from quorum.machine.object_graph import field_names, has_more_values
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
-from quorum.machine.schema_in_force import SchemaInForce, encode_schemas, result_key
-from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
+from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
+from quorum.machine.state_machine import Failed, WithoutResult
 from quorum.machine.translation import Untranslatable
 
 S = TypeVar("S")
+
+INLINE_VALUES_MAX = 4000
+"""A state of more values is serialized outside the event loop, so that heartbeats continue."""
 
 _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
@@ -191,14 +194,25 @@ class Replicated(Generic[S]):
             for index, (stamp, payload) in enumerate(stamped, entries.first)
         ]
 
-    def snapshot(self) -> SnapshotData:
+    def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
         # A release without a higher version would wait for ever for the upgrade.
         return self._snapshots.take(self.state, self.schema, strict=self.version > self.in_force)
 
-    def encode_state(self) -> bytes:
-        """Return the bytes of a snapshot at once, and without verifying them."""
-        return self._snapshots.encode(self.state, self.schema)
+    def state_digest(self) -> bytes:
+        """See `Comparable`: the fields of the schema in force, which all releases write alike."""
+        return self._snapshots.encode_shared(self.state, self.schema)
+
+    @property
+    def digest_format(self) -> bytes:
+        """See `Comparable`: this release's own schema, if it cannot write the one in force."""
+        if self.schema is not None and not self.schema.has_unknown_fields:
+            return b""
+        return encode_schemas({STATE: self.schemas[STATE]})
+
+    def is_large(self) -> bool:
+        """See `LargeState`."""
+        return has_more_values(self.state, INLINE_VALUES_MAX)
 
     def restore(self, snapshot: bytes) -> None:
         """Replace the object with one that is decoded from a snapshot."""

@@ -12,13 +12,14 @@ It then ignores the fields that it does not know, as long as they have their def
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final, TypeAlias
 
 import cbor2
 
 from quorum.machine.schema import Schema
-from quorum.machine.translation import Translator
+from quorum.machine.translation import Translator, Untranslatable
 
 Schemas: TypeAlias = Mapping[str, Schema]
 """The schemas of a class: of its `STATE`, of each command's arguments, and of each `result_key`."""
@@ -46,6 +47,7 @@ class SchemaInForce:
         self.is_own = data == encode_schemas(own)
         """True if this release has the same schemas, so that nothing needs a translation."""
         recorded = {key: Schema.from_plain(plain) for key, plain in cbor2.loads(data).items()}
+        self._recorded = recorded
         shared = recorded.keys() & own.keys()
         self._writers = {key: Translator(own[key], recorded[key]) for key in shared}
         self._readers = {key: Translator(recorded[key], own[key]) for key in shared}
@@ -61,6 +63,14 @@ class SchemaInForce:
     def write(self, key: str, plain: Any) -> Any:
         """Translate a value of this release for the cluster, or raise `Untranslatable`."""
         return plain if self.is_own or key not in self else self._writers[key].translate(plain)
+
+    def project(self, key: str, plain: Any) -> Any:
+        """Like `write`, but leave out new fields with any value, and keep what does not fit."""
+        with suppress(Untranslatable):
+            return self.write(key, plain)
+        with suppress(Untranslatable):
+            return Translator(None, self._recorded[key]).translate(plain)
+        return plain
 
     def read(self, key: str, plain: Any) -> Any:
         """Translate a value of the cluster for this release, or raise `Untranslatable`."""

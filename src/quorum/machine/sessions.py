@@ -50,6 +50,7 @@ from quorum.machine.state_machine import (
     StateMachine,
     WithoutResult,
     check_methods,
+    is_large,
     machine_version,
     migrate_machine,
     prepare_restore,
@@ -196,6 +197,20 @@ class Sessions:
     def migrate(self, version: int) -> None:
         """See `Migrates`."""
         migrate_machine(self.machine, version)
+
+    @property
+    def state_digest(self) -> Callable[[], SnapshotData] | None:
+        """The method of the wrapped state machine, if that is `Comparable`."""
+        return getattr(self.machine, "state_digest", None)
+
+    @property
+    def digest_format(self) -> bytes:
+        """That of the wrapped state machine; see `Comparable`."""
+        return getattr(self.machine, "digest_format", b"")
+
+    def is_large(self) -> bool:
+        """See `LargeState`."""
+        return is_large(self.machine)
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""

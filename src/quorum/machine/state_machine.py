@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from logging import WARNING
-from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, cast, runtime_checkable
 
 from attrs import frozen
 
@@ -125,6 +125,47 @@ class NoticesRecovery(Protocol):
         serves requests; the others receive the resulting state.
         """
         ...
+
+
+class Comparable(Protocol):
+    """An optional interface of a `StateMachine` whose replicas are compared while they run.
+
+    If equal states always have equal snapshots, `state_digest = snapshot` is enough. A release that
+    encodes the state in another way sets the attribute `digest_format` to other bytes: only digests
+    of the same format are compared.
+    """
+
+    def state_digest(self) -> SnapshotData:
+        """Return bytes that are equal on two replicas exactly if their states are.
+
+        They may be the state itself or a hash of it, whole or in chunks as from `snapshot`. They
+        must not depend on a restart, or on whether a snapshot was restored. The longer this takes,
+        the less often it is called.
+        """
+        ...
+
+
+class LargeState(Protocol):
+    """An optional interface of a `StateMachine` that cannot make its snapshot quickly."""
+
+    def is_large(self) -> bool:
+        """Return whether `snapshot` and `state_digest` would block the event loop for too long.
+
+        They are then called in a forked child process, or in a thread while nothing is applied (see
+        `Config.fork`). So they must only read memory, and change nothing.
+        """
+        ...
+
+
+def as_comparable(machine: StateMachine) -> Comparable | None:
+    """Return the machine if it is `Comparable`."""
+    return cast("Comparable", machine) if getattr(machine, "state_digest", None) else None
+
+
+def is_large(machine: object) -> bool:
+    """Return whether a machine has a `LargeState` at the moment."""
+    method = getattr(machine, "is_large", None)
+    return callable(method) and bool(method())
 
 
 def check_methods(machine: StateMachine) -> None:

@@ -56,7 +56,7 @@ class Translator:
     """Translates values of the source schema to the target.
 
     Without a source, every unknown field is left out. That is only right for a result, whose
-    reader has no use for it.
+    reader has no use for it, and for a comparison of states.
     """
 
     def __init__(self, source: Schema | None, target: Schema) -> None:

@@ -17,11 +17,11 @@ import re
 import struct
 from collections.abc import Callable
 from enum import IntEnum
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, starmap
 from math import isfinite, isnan
 from typing import assert_never
 
-from attrs import frozen
+from attrs import astuple, frozen
 
 from quorum.config import Config
 from quorum.core.codec import (
@@ -36,12 +36,17 @@ from quorum.core.codec import (
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
     ANONYMOUS,
+    DIGEST_BYTES,
+    DIGESTS_MAX,
+    ENVIRONMENT_LENGTH_MAX,
     ID_LENGTH_MAX,
     NAME_BYTES_MAX,
     AppendEntries,
     AppendReply,
     ConfirmLeader,
     ConfirmReply,
+    Digest,
+    Digests,
     Entries,
     Forward,
     ForwardReply,
@@ -53,8 +58,10 @@ from quorum.core.messages import (
     ReadIndex,
     ReadIndexReply,
     RequestVote,
+    ServerDigests,
     TimeoutNow,
     VoteReply,
+    check_name,
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
@@ -101,6 +108,7 @@ class SnapshotChunk:
 _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
+_DIGESTS = 13
 _HELLO, _CHUNK = 0x40, 0x41  # the first two bytes of a Hello are the same in all versions
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
@@ -116,6 +124,9 @@ _READ_INDEX_BODY = struct.Struct("<BBQQ")
 _READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
+_DIGESTS_BODY = struct.Struct("<BBQH")
+_DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
+_DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
 _HELLO_BODY = struct.Struct("<BBBBBBBB")
 _CHUNK_BODY = struct.Struct("<BBQQ")
 
@@ -186,8 +197,18 @@ def _encode(message: Message) -> bytes:
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
             return head + refusal.encode()
+        case Digests(term, rows):
+            head = _DIGESTS_BODY.pack(VERSION, _DIGESTS, term, len(rows))
+            return head + b"".join(map(_pack_row, rows))
         case _:
             assert_never(message)
+
+
+def _pack_row(row: ServerDigests) -> bytes:
+    name, environment = row.server.encode(), row.environment.encode("ascii")
+    head = _DIGESTS_ROW.pack(len(name), len(environment), len(row.digests))
+    digests = (_DIGEST.pack(*astuple(digest)) for digest in row.digests)
+    return b"".join((head, name, environment, *digests))
 
 
 def _read_append_entries(data: bytes) -> AppendEntries:
@@ -281,6 +302,25 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
     return ForwardReply(term, context, _optional(known, index), refusal)
 
 
+def _read_digests(data: bytes) -> Digests:
+    _, _, term, row_count = _DIGESTS_BODY.unpack_from(data)
+    rows, offset = [], _DIGESTS_BODY.size
+    while offset < len(data):
+        name_length, text_length, count = _DIGESTS_ROW.unpack_from(data, offset)
+        lengths = (_DIGESTS_ROW.size, name_length, text_length, count * _DIGEST.size)
+        _, *edges = accumulate(lengths, initial=offset)
+        offset = edges[-1]
+        if offset > len(data) or text_length > ENVIRONMENT_LENGTH_MAX or count > DIGESTS_MAX:
+            raise ValueError("the digests of a server are cut short, or too long")
+        name, text, packed = (data[start:stop] for start, stop in pairwise(edges))
+        check_name(name.decode())
+        digests = tuple(starmap(Digest, _DIGEST.iter_unpack(packed)))
+        rows.append(ServerDigests(name.decode(), text.decode("ascii"), digests))
+    if len(rows) != row_count:
+        raise ValueError(f"it has the digests of {len(rows)} servers, not of {row_count}")
+    return Digests(term, tuple(rows))
+
+
 _READERS: dict[int, Callable[[bytes], Message]] = {
     _APPEND_ENTRIES: _read_append_entries,
     _APPEND_REPLY: _read_append_reply,
@@ -294,6 +334,7 @@ _READERS: dict[int, Callable[[bytes], Message]] = {
     _READ_INDEX_REPLY: _read_read_index_reply,
     _FORWARD: _read_forward,
     _FORWARD_REPLY: _read_forward_reply,
+    _DIGESTS: _read_digests,
 }
 
 

@@ -24,10 +24,12 @@ from attrs import define, field
 
 from quorum.config import Config
 from quorum.core.messages import Members, NodeId
+from quorum.errors import MachineFailed
 from quorum.net.link import Link
 from quorum.net.memory import MemoryNetwork
 from quorum.storage import Storage
 from quorum.storage.memory_storage import MemoryStorage
+from quorum.testing.determinism import CAUSES
 from quorum.trio.replica import Replica, open_replica
 from quorum.trio.server import Server, open_server
 
@@ -35,6 +37,9 @@ M = TypeVar("M")
 
 LOOK_SECONDS = 0.01
 """The polling interval in seconds, for state changes that have no event."""
+
+COMPARISON_TIMEOUTS = 6
+"""Election timeouts that `open_cluster` waits at its end for the comparison of the replicas."""
 
 
 @define
@@ -157,6 +162,21 @@ class Cluster(Generic[M]):
         ]
 
 
+async def _check_replicas(cluster: Cluster[Any]) -> None:
+    """Give the replicas time to compare their last states; raise `MachineFailed` if they differ."""
+    servers = [replica.server for replica in cluster.replicas.values()]
+    goal = min((server.applied_index for server in servers), default=0)
+    with trio.move_on_after(COMPARISON_TIMEOUTS * cluster.config.election_timeout):
+        while len(servers) > 1:
+            found = [server.statistics() for server in servers]
+            for each in found:
+                if each.difference is not None:
+                    raise MachineFailed(f"{each.id} reports that {each.difference}: {CAUSES}")
+            if all(each.compared >= goal for each in found):
+                return
+            await trio.sleep(LOOK_SECONDS)
+
+
 @asynccontextmanager
 async def open_cluster(
     machine: Callable[[], M],
@@ -169,8 +189,8 @@ async def open_cluster(
 
     `machine` makes an empty state machine for each start of a server, or a new object with
     commands. With the latter there are `Cluster.replicas`, and all states are compared after each
-    command. `network` may be slow or lossy from the beginning. A server that fails ends the block
-    with its error.
+    command: if they differ at the end, the block raises `MachineFailed`. `network` may be slow or
+    lossy from the beginning. A server that fails ends the block with its error.
     """
     problem: Exception | None = None
     async with trio.open_nursery() as nursery:
@@ -179,6 +199,7 @@ async def open_cluster(
         await cluster.start()
         try:
             yield cluster
+            await _check_replicas(cluster)
         except Exception as error:  # noqa: BLE001 - raised below, without the nursery's group
             problem = error
         nursery.cancel_scope.cancel()

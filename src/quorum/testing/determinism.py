@@ -6,15 +6,23 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager
+from hashlib import blake2b
 from multiprocessing import get_context
 from typing import Final
 
 from quorum.core.messages import Entries
 from quorum.errors import MachineFailed
-from quorum.machine.determinism import CAUSES, digest
+from quorum.machine.result_codec import encode
 from quorum.machine.state_machine import StateMachine, restore_bytes, snapshot_bytes
 
 HASH_SEED: Final = "PYTHONHASHSEED"
+
+CAUSES: Final = (
+    "the machine is not deterministic. Look for a clock (use the entry's stamp, or a `Moment`), "
+    "for `random`, for the order of a set (use `sorted`), and for state that no snapshot has (an "
+    "attribute that is no field)"
+)
+"""The advice in the error message when replicas diverge."""
 
 
 def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -> None:
@@ -52,8 +60,17 @@ def _digests(
             data, machine = snapshot_bytes(machine), make()
             restore_bytes(machine, data)
         (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
-        digests.append(digest(machine, result))
+        digests.append(_digest(machine, result))
     return digests
+
+
+def _digest(machine: StateMachine, result: object) -> bytes:
+    """Return a short hash of the state and of those results that are plain values."""
+    try:
+        told = encode(result, bytes_max=1 << 30)
+    except ValueError:
+        told = b""
+    return blake2b(snapshot_bytes(machine) + told, digest_size=8).digest()
 
 
 @contextmanager

@@ -28,6 +28,8 @@ from quorum.core.messages import (
     AppendReply,
     ConfirmLeader,
     ConfirmReply,
+    Digest,
+    Digests,
     Entries,
     Identity,
     InstallSnapshot,
@@ -35,6 +37,7 @@ from quorum.core.messages import (
     Message,
     NodeId,
     RequestVote,
+    ServerDigests,
     SnapshotMark,
     TimeoutNow,
     VoteReply,
@@ -144,6 +147,7 @@ async def carries_every_message(make: LinkFactory) -> None:
         AppendReply(3, 9, 5),
         ConfirmLeader(3, 10),
         ConfirmReply(3, 10),
+        Digests(3, (ServerDigests("ann", "Python 3", (Digest(5, bytes(16), 1, 2),)),)),
         TimeoutNow(3),
     ]
     async with running(make, "ann", "bob") as (ann, bob):

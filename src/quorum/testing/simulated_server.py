@@ -17,7 +17,6 @@ from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId
 from quorum.core.raft import Statistics
 from quorum.machine.commands import Command, Path
-from quorum.machine.determinism import Checked
 from quorum.machine.replicated_object import Replicated
 from quorum.machine.schema_in_force import SchemaInForce
 from quorum.testing.caller import Caller
@@ -122,4 +121,4 @@ def replica_at(caller: Caller[S], node: Node, claims: Claims) -> Replica[S]:
     if not isinstance(machine, Replicated):
         raise TypeError(f"{type(machine).__name__} has no commands to `do`: use `propose`")
     server, state = cast("Server", simulated), cast("Replicated[Any]", simulated)
-    return Replica(LocalClient(server, state, Checked(machine, every=0), caller.random, claims))
+    return Replica(LocalClient(server, state, caller.random, claims))

@@ -11,6 +11,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextvars import Context
+from functools import partial
 from itertools import accumulate, count
 from logging import WARNING
 from time import perf_counter
@@ -32,6 +33,7 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
+from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.pending import Pending
@@ -59,6 +61,8 @@ class Applier:
         pending: Pending,
         inbox: Inbox,
         snapshots: SnapshotTaker,
+        *,
+        digests: DigestTaker | None = None,
     ) -> None:
         self.index: Index = 0
         """The machine has applied all entries up to this one."""
@@ -69,7 +73,9 @@ class Applier:
         self._pending = pending
         self._inbox = inbox
         self._snapshots = snapshots
-        self._effects: deque[Order] = deque()
+        self._digests = digests
+        self._effects: deque[Order | DigestTaker] = deque()
+        """The effects that wait. The `DigestTaker` among them stands for a digest."""
         self._has_effects = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
         """The callers that wait for an index, sorted, so that a cancelled one is found quickly."""
@@ -77,7 +83,12 @@ class Applier:
 
     def perform(self, order: Order) -> Sequence[Applied]:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
-        if self._effects or type(order) is not Apply or not _is_one_slice(order.entries):
+        if (
+            self._effects
+            or type(order) is not Apply
+            or not _is_one_slice(order.entries)
+            or (self._digests and self._digests.due_after(order.entries))
+        ):
             self._effects.append(order)
             self._has_effects.set()
             return ()
@@ -115,6 +126,8 @@ class Applier:
     async def run(self) -> None:
         """Perform the queued effects, until cancelled or until one fails."""
         async with trio.open_nursery() as nursery:
+            if self._digests is not None:
+                self._digests.start(nursery, partial(self._order_digest, self._digests))
             while True:
                 await self._has_effects.wait()
                 while self._effects:
@@ -124,23 +137,40 @@ class Applier:
                         case Restore(mark):
                             await self._restore(mark)
                         case Snapshot(mark):
-                            self._snapshots.take(mark, nursery)
+                            await self._snapshots.take(mark, nursery)
+                        case DigestTaker() as digests:
+                            await digests.take()
                     self._effects.popleft()
                 self._has_effects = trio.Event()
+
+    def _order_digest(self, digests: DigestTaker) -> None:
+        if not self._effects:
+            self._effects.append(digests)
+            self._has_effects.set()
 
     async def _apply_slices(self, entries: Entries) -> None:
         first, start = entries.first, 0
         while start < len(entries):
             stop = _slice_end(entries, start)
-            self._apply(entries.slice(first + start, first + stop))
+            await self._apply_with_digests(entries.slice(first + start, first + stop))
             self._inbox.put(Applied(self.index))
             await trio.lowlevel.checkpoint()
             start = stop
+
+    async def _apply_with_digests(self, entries: Entries) -> None:
+        while entries and self._digests and (index := self._digests.due_after(entries)):
+            self._apply(entries.slice(entries.first, index + 1))
+            await self._digests.take()
+            entries = entries.slice(index + 1, entries.last + 1)
+        if entries:
+            self._apply(entries)
 
     def _apply(self, entries: Entries) -> None:
         only_commands = entries.only_commands()
         results = self._apply_commands(entries) if only_commands else self._results(entries)
         self.index = entries.last
+        if self._digests is not None:
+            self._digests.applied(entries, results)
         self._pending.applied(entries, results)
         if not only_commands:
             for index, payload in entries.of_kind(Kind.MEMBERS):
@@ -239,6 +269,8 @@ class Applier:
         if not mark.members.joint:
             self._pending.configured(mark.index)
         self.index = mark.index
+        if self._digests is not None:
+            self._digests.restored(mark)
         self._inbox.put(Applied(mark.index))
         self._wake_watchers()
 

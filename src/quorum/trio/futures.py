@@ -23,6 +23,7 @@ from quorum.errors import (
     ProposalError,
     QuorumError,
     ServerRemoved,
+    StateDiffers,
     Stopped,
     Superseded,
 )
@@ -230,6 +231,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             return DiskStalled(None)
         case Refusal.REMOVED:
             return removed()
+        case Refusal.DIFFERS:
+            return differs(in_doubt=False)
         case Refusal.OVERLOADED:
             return Overloaded(
                 "too many bytes wait for a majority (uncommitted_bytes_max); nothing was written: "
@@ -259,6 +262,15 @@ def removed() -> ServerRemoved:
     return ServerRemoved(
         "this server was removed from the cluster; nothing was written: ask another server, and "
         "stop this one"
+    )
+
+
+def differs(in_doubt: bool) -> StateDiffers:  # noqa: FBT001 - see FinalError
+    """Return the error for a request at a server whose state is not that of the majority."""
+    fate = "an earlier attempt may have happened" if in_doubt else "nothing was written"
+    return StateDiffers(
+        f"{Refusal.DIFFERS.value}; {fate}: ask another server, and see this one's log",
+        never_happened=not in_doubt,
     )
 
 

@@ -50,14 +50,16 @@ from quorum.core.messages import (
 from quorum.core.raft import Raft
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
-from quorum.machine.state_machine import StateMachine
+from quorum.machine.state_machine import StateMachine, as_comparable
 from quorum.net.link import FindsCluster, Link
 from quorum.storage import IncomingSnapshot, Storage
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
+from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
+from quorum.trio.offloader import Offloader
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_sender import SnapshotSender
 from quorum.trio.snapshot_taker import SnapshotTaker
@@ -76,6 +78,7 @@ class Loop:
         storage: Storage,
         links: Link,
         config: Config,
+        check: int = 0,
     ) -> None:
         statistics = core.statistics()
         self.id: NodeId = statistics.id
@@ -87,8 +90,19 @@ class Loop:
         self.pending = Pending(config)
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
-        self.snapshots = SnapshotTaker(machine, storage, self.inbox, self.counters)
-        self.applier = Applier(machine, storage, self.pending, self.inbox, self.snapshots)
+        offloader, digests = Offloader(fork=config.fork), None
+        if (comparable := as_comparable(machine)) is not None:
+            digests = DigestTaker(
+                comparable,
+                offloader,
+                self.inbox,
+                every=check,
+                has_peers=lambda: len(core.statistics().members.everyone) > 1,
+            )
+        self.snapshots = SnapshotTaker(machine, storage, offloader, self.inbox, self.counters)
+        self.applier = Applier(
+            machine, storage, self.pending, self.inbox, self.snapshots, digests=digests
+        )
         self.announced = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
         self.announcement = trio.Event()

@@ -26,6 +26,7 @@ from quorum.storage import Storage
 from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
 from quorum.trio.inbox import Inbox
+from quorum.trio.offloader import Offloader
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
 
@@ -74,7 +75,7 @@ async def finish_recovery(
     if mark is None:
         return found
     inbox = Inbox()
-    taker = SnapshotTaker(machine, storage, inbox, Counters())
+    taker = SnapshotTaker(machine, storage, Offloader(fork=False), inbox, Counters())
     await Applier(machine, storage, Pending(Config()), inbox, taker).replay(found)
     try:
         tell_recovery(machine, mark.index, mark.stamp)

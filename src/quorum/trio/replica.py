@@ -7,7 +7,7 @@ async with open_replica("n1", Counter(), storage=storage, links=links) as replic
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from copy import deepcopy
 from functools import partial
 from random import Random
@@ -17,9 +17,8 @@ from attrs import evolve
 
 from quorum.config import Config
 from quorum.core.messages import Index, NodeId
-from quorum.errors import SessionExpired, Stopped, Unavailable
+from quorum.errors import StateDiffers, Stopped
 from quorum.machine.commands import Path, command_of, marked
-from quorum.machine.determinism import Checked
 from quorum.machine.expiring import Expiring
 from quorum.machine.object_graph import field_names
 from quorum.machine.replicated_object import Replicated, part_of
@@ -30,6 +29,7 @@ from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
 from quorum.trio.calls import encode_call
 from quorum.trio.expiry import expire_while_leading
+from quorum.trio.futures import differs
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server
@@ -208,24 +208,17 @@ class LocalClient:
         self,
         server: Server,
         machine: Replicated[Any],
-        checked: Checked,
         random: Random,
         claims: Claims,
     ) -> None:
         self.server, self.machine, self.claims = server, machine, claims
-        self._checked = checked
         self._random = random
         self._timeout = claims.timeout
         self._session = LazySession(self._attempt, random, claims.timeout)
 
     async def propose(self, command: bytes, *, patient: bool = False) -> Any:
         """Have a command applied once, and return its result; see `Session.propose`."""
-        result = await self._session.propose(command, patient=patient)
-        comparison = self._checked.comparison()
-        if comparison is not None:  # the servers are due to compare their states
-            with suppress(SessionExpired, Unavailable):
-                await self._session.propose(comparison)
-        return result
+        return await self._session.propose(command, patient=patient)
 
     async def read_barrier(self) -> None:
         """Wait until the local state machine has applied all commands that have completed."""
@@ -243,9 +236,11 @@ class LocalClient:
 
 @contextmanager
 def _stopped_is_final() -> Iterator[None]:
-    """Make `Stopped` end the retries, because a stopped server does not come back."""
+    """End the retries if this server has stopped or differs, because that needs an operator."""
     try:
         yield
+    except StateDiffers:
+        raise FinalError(differs) from None
     except Stopped as error:
         kind = type(error)
 
@@ -273,14 +268,11 @@ async def open_replica(
     """Run a server with a replicated object for as long as the `async with` block.
 
     Args:
-        id, storage, links, config, random: see `open_server`. Commands are always forwarded to the
-            leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
+        id, storage, links, config, random, check: see `open_server`. Commands are always forwarded
+            to the leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
         state: a new object whose class marks its commands (see `quorum.machine.commands`). The
             server restores its content from snapshot and log. Use the replica instead of this
             object from now on.
-        check: with a number above 0 the servers compare their whole states after so many entries,
-            and one that differs stops (see `quorum.machine.determinism`). Use 1 in tests, and
-            thousands in production.
         timeout: seconds after which a call without success raises `Unavailable`; None: 30 election
             timeouts; `math.inf`: never.
 
@@ -289,20 +281,20 @@ async def open_replica(
     machine = Replicated(state, call_bytes_max=config.command_bytes_max - HEADER_BYTES)
     if machine.uses_moments and config.stamp_interval is None:
         config = evolve(config, stamp_interval=STAMP_INTERVAL)
-    checked = Checked(machine, every=check)
     async with (
         open_server(
             id,
-            Sessions(checked, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX),
+            Sessions(machine, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX),
             storage=storage,
             links=links,
             config=evolve(config, forward=True),
             random=random,
+            check=check,
         ) as server,
         background_tasks() as nursery,
         open_claims(timeout) as claims,
     ):
-        session = LocalClient(server, machine, checked, random or Random(), claims)
+        session = LocalClient(server, machine, random or Random(), claims)
         for path in machine.paths:
             if isinstance(part_of(state, path), Expiring):
                 nursery.start_soon(_expire, Replica(session, path))

@@ -411,6 +411,7 @@ async def open_server(
     links: Link,
     config: Config = Config(),  # noqa: B008 - a frozen value
     random: Random | None = None,
+    check: int = 0,
 ) -> AsyncIterator[Server]:
     """Run a server for as long as the `async with` block; leaving it stops the server.
 
@@ -418,6 +419,10 @@ async def open_server(
     closed at the end. When the storage, the machine or the link fails, the block is cancelled and
     the error raised. `random` spreads the election timeouts and must differ between servers; by
     default it does.
+
+    The servers compare the states of a `Comparable` machine from time to time. In tests, `check=1`
+    takes a digest after every entry, so that a difference is reported with its exact entry. A
+    higher number takes one at each multiple. These digests block the event loop.
     """
     loop: Loop | None = None
     problem: Exception | None = None
@@ -436,7 +441,7 @@ async def open_server(
             machine_version=machine_version(machine),
             searching=isinstance(links, FindsCluster),
         )
-        loop = Loop(core, machine, storage=storage, links=links, config=config)
+        loop = Loop(core, machine, storage=storage, links=links, config=config, check=check)
         async with trio.open_nursery() as nursery:
             try:
                 with trio.CancelScope() as block:

@@ -1,14 +1,15 @@
 """Takes snapshots of the state machine and saves them, while commands are applied.
 
 `StateMachine.snapshot` is called between two runs of commands, and the event loop is blocked
-meanwhile. A machine that returns chunks makes them in a thread of the storage. A snapshot that
-cannot be taken or saved stops nothing: the log keeps everything since the last one, the error is
-logged, and the server tries again after a pause.
+meanwhile. A machine that returns chunks makes them in a thread of the storage, and a `LargeState`
+is read by the `Offloader`. A snapshot that cannot be taken or saved stops nothing: the log keeps
+everything since the last one, the error is logged, and the server tries again after a pause.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from logging import ERROR, WARNING
 from time import perf_counter
 
@@ -18,11 +19,13 @@ from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
 from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
-from quorum.machine.state_machine import SnapshotData, StateMachine
+from quorum.machine.child_process import ChildLost
+from quorum.machine.state_machine import SnapshotData, StateMachine, is_large, snapshot_bytes
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
+from quorum.trio.offloader import Offloader
 
 RETRY_SECONDS_MIN = 10.0
 RETRY_SECONDS_MAX = 600.0
@@ -36,10 +39,16 @@ class SnapshotTaker:
     """Takes and saves the snapshots of one state machine, one at a time."""
 
     def __init__(
-        self, machine: StateMachine, storage: Storage, inbox: Inbox, counters: Counters
+        self,
+        machine: StateMachine,
+        storage: Storage,
+        offloader: Offloader,
+        inbox: Inbox,
+        counters: Counters,
     ) -> None:
         self._machine = machine
         self._storage = storage
+        self._offloader = offloader
         self._inbox = inbox
         self._counters = counters
         self._closed = False
@@ -69,17 +78,24 @@ class SnapshotTaker:
             waiter.fail(error())
         self._waiters.clear()
 
-    def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
-        """Take a snapshot of the machine as it is now, and save it in the background."""
+    async def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
+        """Take a snapshot, and save it in the background. Apply nothing until this returns."""
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
-        began = perf_counter()
         try:
-            snapshot = self._machine.snapshot()
+            if is_large(self._machine):
+                snapshot = await self._offloader.run(partial(snapshot_bytes, self._machine))
+            else:
+                snapshot = self._take_inline()
             data = snapshot if isinstance(snapshot, bytes) else self._chunks(iter(snapshot))
         except Exception as error:  # noqa: BLE001 - the machine may raise anything
             nursery.start_soon(self._fail, mark, _not_taken(error))
             return
+        nursery.start_soon(self._save, mark, data)
+
+    def _take_inline(self) -> SnapshotData:
+        began = perf_counter()
+        snapshot = self._machine.snapshot()
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS:
             log_event(
@@ -90,7 +106,7 @@ class SnapshotTaker:
                 "in a thread (see quorum.StateMachine), or keep less in it",
                 seconds=seconds,
             )
-        nursery.start_soon(self._save, mark, data)
+        return snapshot
 
     def skip(self, mark: SnapshotMark) -> None:
         """Do not take this snapshot; callers that wait get the next one."""
@@ -107,6 +123,8 @@ class SnapshotTaker:
                     return
                 if not isinstance(chunk, bytes):
                     raise TypeError(f"a chunk is bytes, not {type(chunk).__name__}")  # noqa: TRY301 - an error of the machine like any other
+            except ChildLost:
+                raise
             except Exception as error:
                 raise _not_taken(error) from error
             yield chunk
@@ -117,6 +135,11 @@ class SnapshotTaker:
             await self._storage.save_snapshot(mark, data)
             await self._read_back(mark)
         except _Abandoned:
+            return
+        except ChildLost as error:
+            self._offloader.stop_forking(error)
+            self._served, self._waiters = [], self._served + self._waiters
+            self.skip(mark)
             return
         except SnapshotFailed as error:
             await self._fail(mark, error)

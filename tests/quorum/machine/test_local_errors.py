@@ -220,7 +220,8 @@ async def test_the_server_stops_and_applies_the_entry_after_its_restart(
             await cluster.replicas["a"].do(Notes.fail, "permission")
         monkeypatch.setattr(Notes, "short", [cluster.machines["c"]])
         await cluster.replicas["a"].do(Notes.add, "milk")
-        await cluster.wait_ended("c")
+        with trio.fail_after(5):
+            await cluster.wait_ended("c")
         await cluster.start("c")
 
         assert ["milk"] == await cluster.replicas["c"].read(lambda notes: notes.lines)

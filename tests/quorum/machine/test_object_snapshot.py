@@ -1,10 +1,7 @@
-"""Snapshots of replicated objects: verified, and made in a child process if they are large."""
+"""Snapshots of replicated objects: each is read back and compared."""
 
 from __future__ import annotations
 
-import os
-import signal
-import time
 from collections import defaultdict, deque
 from datetime import UTC, datetime, timedelta, timezone
 from functools import reduce
@@ -16,16 +13,12 @@ import trio
 from attrs import define, field
 
 from quorum import Config, ConfigError, SnapshotFailed, command
-from quorum.machine.child_process import chunks_from_child
 from quorum.machine.commands import ARGUMENT_DEPTH_MAX, encode
-from quorum.machine.determinism import MAGIC
-from quorum.machine.object_snapshot import INLINE_VALUES_MAX
 from quorum.machine.replicated_object import Replicated
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing import open_cluster
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
-LARGE = list(range(2 * INLINE_VALUES_MAX))
 
 
 def nested(depth, inner=0):
@@ -40,7 +33,6 @@ class Shop:
     opened: datetime = NOON
     recent: deque[int] = field(factory=deque)
     stock: dict[str, int] = field(factory=dict)
-    numbers: list[int] = field(factory=list)
     anything: Any = 0
 
     @command
@@ -73,14 +65,13 @@ UNSUPPORTED = [
 
 @pytest.mark.parametrize(("name", "value"), UNSUPPORTED)
 def test_a_value_that_would_change_is_rejected_with_its_field(name, value):
-    """The check runs when the machine is opened, and for each snapshot of any size."""
+    """The check runs when the machine is opened, and for each snapshot."""
     with pytest.raises(ConfigError, match=f"field `{name}"):
         Replicated(Shop(**{name: value}))
-    for numbers in ([], LARGE):
-        machine = Replicated(Shop())
-        machine.state = Shop(numbers=numbers, **{name: value})
-        with pytest.raises(ValueError, match=f"field `{name}"):
-            snapshot_bytes(machine)
+    machine = Replicated(Shop())
+    machine.state = Shop(**{name: value})
+    with pytest.raises(ValueError, match=f"field `{name}"):
+        snapshot_bytes(machine)
 
 
 @pytest.mark.parametrize("price", [1, 2**60 + 1, True, 1.5, -0.0, float("nan")])
@@ -115,61 +106,10 @@ async def test_a_state_that_grows_too_deep_keeps_its_log(autojump_clock):
 
 
 async def test_bytes_that_are_no_commands_stop_no_server(autojump_clock):
-    """This holds even if they look like a call, or like a comparison of states."""
+    """This holds even if they look like a call."""
     calls = [[1, 2], ["store", 5], ["store", {"value": nested(350)}]]
-    payloads = [b"", MAGIC, MAGIC + b"\x01", MAGIC + b"\x81\x01", *map(cbor2.dumps, calls)]
+    payloads = [b"", b"\xff", *map(cbor2.dumps, calls)]
     async with open_cluster(Shop) as cluster:
         await (await cluster.leader()).propose_many(payloads)
         await trio.sleep(1)
         assert [Shop()] * 3 == await cluster.settle()
-
-
-def test_a_large_state_is_serialized_elsewhere_as_it_was():
-    """Commands that are applied meanwhile are not in the snapshot."""
-    machine = Replicated(Shop(numbers=list(LARGE)))
-    expected, chunks = machine.encode_state(), machine.snapshot()
-    machine.state.numbers.clear()
-
-    assert not isinstance(chunks, bytes)
-    assert expected == b"".join(chunks)
-
-
-def test_without_a_child_process_the_server_takes_the_snapshot(monkeypatch):
-    """The system may refuse to fork."""
-
-    def refuse():
-        raise OSError("no memory")
-
-    monkeypatch.setattr(os, "fork", refuse)
-    machine = Replicated(Shop(numbers=LARGE))
-    assert machine.encode_state() == machine.snapshot()
-
-
-def test_a_child_that_is_killed_gives_an_error():
-    """An incomplete snapshot must not be saved."""
-
-    def die():
-        os.kill(os.getpid(), signal.SIGKILL)
-
-    with pytest.raises(ValueError, match="was killed"):
-        b"".join(chunks_from_child(die))
-
-
-def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path):
-    """It would keep ports and the lock of the data directory."""
-    reader, writer = os.pipe()
-    path = tmp_path / "pid"
-
-    def hang():
-        path.symlink_to(str(os.getpid()))
-        time.sleep(600)
-
-    chunks = chunks_from_child(hang)
-    os.close(writer)
-    with os.fdopen(reader, "rb") as pipe:
-        assert b"" == pipe.read()
-    while not path.is_symlink():
-        assert b"" == next(chunks)
-    del chunks
-    with pytest.raises(ProcessLookupError):
-        os.kill(int(path.readlink().name), 0)

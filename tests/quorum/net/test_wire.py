@@ -18,6 +18,8 @@ from quorum.core.messages import (
     AppendReply,
     ConfirmLeader,
     ConfirmReply,
+    Digest,
+    Digests,
     Entries,
     Forward,
     ForwardReply,
@@ -29,6 +31,7 @@ from quorum.core.messages import (
     ReadIndex,
     ReadIndexReply,
     RequestVote,
+    ServerDigests,
     SnapshotMark,
     TimeoutNow,
     VoteReply,
@@ -88,6 +91,10 @@ def _append_entries(
     return AppendEntries(newest, entries.first - 1, previous, commit, round_, run)
 
 
+DIGESTS = st.builds(Digest, NUMBERS, st.binary(min_size=16, max_size=16), NUMBERS, NUMBERS)
+DIGEST_ROWS = st.builds(
+    ServerDigests, st.just("änn"), st.text("ab \n"), st.lists(DIGESTS, max_size=3).map(tuple)
+)
 MARKS = st.builds(SnapshotMark, NUMBERS, NUMBERS, NUMBERS, MEMBERS, NUMBERS)
 MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(_append_entries, NUMBERS, NUMBERS, NUMBERS, NUMBERS, ENTRIES),
@@ -97,6 +104,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(InstallSnapshot, NUMBERS, NUMBERS, MARKS),
     st.builds(ConfirmLeader, NUMBERS, NUMBERS),
     st.builds(ConfirmReply, NUMBERS, NUMBERS),
+    st.builds(Digests, NUMBERS, st.lists(DIGEST_ROWS, max_size=3).map(tuple)),
     st.builds(TimeoutNow, NUMBERS),
     st.builds(ReadIndex, NUMBERS, NUMBERS),
     st.builds(ReadIndexReply, NUMBERS, NUMBERS, st.none() | NUMBERS),
@@ -122,6 +130,7 @@ SAMPLES: list[Message] = [
     Forward(8, 20, (b"2",), Kind.VERSION),
     ConfirmLeader(8, 21),
     ConfirmReply(8, 21),
+    Digests(8, (ServerDigests("ann", "Python", (Digest(22, bytes(16), 3, 4),)),)),
 ]
 
 

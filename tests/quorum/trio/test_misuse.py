@@ -26,6 +26,7 @@ from quorum import (
     open_replica,
     open_server,
 )
+from quorum.testing import open_cluster
 
 
 class Awaited(CommandMachine):
@@ -210,26 +211,13 @@ class Dice:
         """Do nothing."""
 
 
-async def test_servers_that_differ_stop_and_name_the_command(autojump_clock):
-    """In check mode this happens as soon as the command has its result."""
-    network, names, errors = MemoryNetwork(), ("ann", "bob", "cem"), []
+async def test_a_test_cluster_names_the_entry_at_which_replicas_differ(autojump_clock):
+    """It compares the states after each command."""
 
-    async def serve(name, *, task_status):
-        storage = MemoryStorage(members=Members(voters=names))
-        link = network.link(name)
-        try:
-            async with open_replica(name, Dice(), storage=storage, links=link, check=1) as replica:
-                task_status.started(replica)
-                await trio.sleep_forever()
-        except MachineFailed as error:
-            errors.append(str(error))
-            if len(errors) == 2:
-                nursery.cancel_scope.cancel()
+    async def play():
+        async with open_cluster(Dice) as cluster:
+            for method in (Dice.rest, Dice.rest, Dice.throw, Dice.rest):
+                await cluster.replicas["n1"].do(method)
 
-    async with trio.open_nursery() as nursery:
-        ann, *_ = [await nursery.start(serve, name) for name in names]
-        for _ in range(3):
-            await ann.do(Dice.rest)
-        assert not errors
-        nursery.start_soon(ann.do, Dice.throw)
-    assert all("throw" in error and "look for a clock" in error.lower() for error in errors)
+    with pytest.raises(MachineFailed, match=r"entries 5 to 5: .*Look for a clock"):
+        await play()

@@ -9,8 +9,8 @@ import cbor2
 
 from quorum.core.messages import Entries, Index
 from quorum.machine import session_snapshot as session_image
-from quorum.machine.determinism import CAUSES
 from quorum.machine.session_requests import MAGIC, Request, parse, without_envelope
+from quorum.testing.determinism import CAUSES
 
 
 def describe_difference(

@@ -18,8 +18,8 @@ from attrs import define, field
 
 from quorum.config import Config
 from quorum.core.messages import Members
-from quorum.machine.determinism import CAUSES
 from quorum.machine.state_machine import StateMachine, snapshot_bytes
+from quorum.testing.determinism import CAUSES
 from quorum.testing.simulation.clients import Call, Client, Outcome, Session
 from quorum.testing.simulation.differences import describe_difference
 from quorum.testing.simulation.faults import Faults, Pace, draw_config

@@ -1,0 +1,197 @@
+"""Takes the digests of the state machine that `quorum.core.comparison` compares.
+
+Servers must choose the same indexes without asking each other. A busy server takes a digest after
+the first entry of each period of cluster time. A period is a power of two of seconds, and long
+enough that digests take little of it. So servers with different periods share the longer ones. A
+quiet server takes a digest at its last entry, which is the same on all servers.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from hashlib import blake2b
+from logging import WARNING
+from math import ceil, inf, log2
+from time import perf_counter, thread_time
+from typing import Any, Final
+from zlib import crc32
+
+import trio
+from attrs import evolve
+
+from quorum.core.events import Digested
+from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, SnapshotMark
+from quorum.log import log_event
+from quorum.machine.child_process import ChildLost
+from quorum.machine.environment import describe_environment
+from quorum.machine.state_machine import Comparable, SnapshotData, is_large
+from quorum.trio.inbox import Inbox
+from quorum.trio.offloader import Offloader
+
+TICK_SECONDS: Final = 0.5
+"""A server is quiet if it applies nothing for so long."""
+
+PERIOD_COSTS: Final = 40
+"""A period lasts at least so many times as long as a digest, which then takes 2.5 % of it."""
+
+REST_COSTS: Final = 20
+"""The least pause after a digest, also in a replay of the log, as a multiple of its duration."""
+
+REPEAT_COSTS: Final = 1000
+REPEAT_SECONDS_MIN: Final = 5.0
+"""The pause before a quiet server looks again, to find a change that no command has made."""
+
+OFFLOADED_COST_MIN: Final = 0.2
+"""Seconds that a digest outside the event loop counts at least: a fork slows the parent, too."""
+
+
+class DigestTaker:
+    """Decides when a digest of one state machine is due, and takes one at a time."""
+
+    def __init__(
+        self,
+        machine: Comparable,
+        offloader: Offloader,
+        inbox: Inbox,
+        *,
+        every: int,
+        has_peers: Callable[[], bool],
+    ) -> None:
+        """With `every` above 0, also take a digest at each multiple of it, in the event loop."""
+        self._machine = machine
+        self._read = machine.state_digest
+        self._offloader = offloader
+        self._inbox = inbox
+        self._every = every
+        self._has_peers = has_peers
+        self._nursery: trio.Nursery | None = None
+        self._index: Index = 0
+        self._stamp = 0
+        """The index and the cluster time of the last applied entry."""
+        self._start: Index = 0
+        self._results = 0
+        """See `Digest.start` and `Digest.results`."""
+        self._due: float = inf
+        """The cluster time at which the next period begins; infinite during the pause."""
+        self._taken: Index = 0
+        """The index of the newest digest."""
+        self._ended = -inf
+        """When the newest digest was complete, on trio's clock; infinite until then."""
+        self._cost = 0.0
+        """Seconds that a digest takes."""
+        self._inline_cost = 0.0
+        self._last_error = ""
+
+    def applied(self, entries: Entries, results: Sequence[Any]) -> None:
+        """Note a run that the machine has applied."""
+        self._index, self._stamp = entries.last, entries.stamps[-1]
+        for result in results:
+            if type(result) is bytes:
+                self._results += crc32(result)
+
+    def restored(self, mark: SnapshotMark) -> None:
+        """Note a snapshot that the machine has restored."""
+        self._index = self._start = mark.index
+        self._stamp, self._results, self._due = mark.stamp, 0, inf
+
+    def due_after(self, entries: Entries) -> Index | None:
+        """Return the first of these entries after which a digest is due, if there is one."""
+        if entries.stamps[-1] < self._due and not self._every:
+            return None
+        index = entries.first + bisect_left(entries.stamps, self._due)
+        if self._every:
+            index = min(index, entries.first + -entries.first % self._every)
+        return index if index <= entries.last else None
+
+    def start(self, nursery: trio.Nursery, on_quiet: Callable[[], None]) -> None:
+        """Begin to time the digests. Call `on_quiet` when one is due without a further entry."""
+        self._nursery = nursery
+        nursery.start_soon(self._keep_time, on_quiet)
+
+    async def _keep_time(self, on_quiet: Callable[[], None]) -> None:
+        while True:
+            index = self._index
+            await trio.sleep(TICK_SECONDS)
+            rested = trio.current_time() - self._ended
+            if rested < REST_COSTS * self._cost or not self._index or not self._has_peers():
+                continue
+            period = 1000 << ceil(log2(max(1.0, PERIOD_COSTS * self._cost)))
+            self._due = (self._stamp // period + 1) * period
+            is_stale = rested >= max(REPEAT_SECONDS_MIN, REPEAT_COSTS * self._cost)
+            if index == self._index and (index != self._taken or is_stale):
+                on_quiet()
+
+    async def take(self) -> None:
+        """Take a digest of the machine as it is now. Apply nothing until this returns."""
+        nursery = self._nursery
+        assert nursery is not None, "`start` comes first"
+        if self._stamp >= self._due:
+            self._due = inf
+        if self._ended == inf:
+            return
+        self._taken, self._ended = self._index, inf
+        began, cpu_began = perf_counter(), thread_time()
+        try:
+            encoding = crc32(getattr(self._machine, "digest_format", b""))
+            digest = Digest(self._index, b"", self._start, self._results % (1 << 64), encoding)
+            if not self._every and is_large(self._machine):
+                hashed = await self._offloader.run(lambda: _hash(self._read()))
+                nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
+            elif isinstance(data := self._read(), bytes):
+                self._report(digest, _hash(data))
+                cost = thread_time() - cpu_began  # one slow digest may be a garbage collection
+                self._cost, self._inline_cost = min(cost, self._inline_cost), cost
+            else:
+                nursery.start_soon(self._finish, digest, partial(_hash, _cancellable(data)), began)
+        except Exception as error:  # noqa: BLE001 - the machine may raise anything
+            self._fail(error)
+            self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
+
+    async def _finish(self, digest: Digest, compute: Callable[[], bytes], began: float) -> None:
+        """Complete a digest in a thread, while commands are applied."""
+        try:
+            self._report(digest, await trio.to_thread.run_sync(compute))
+        except ChildLost as error:
+            self._offloader.stop_forking(error)
+            self._taken, self._ended = 0, -inf
+            return
+        except Exception as error:  # noqa: BLE001 - the machine may raise anything
+            self._fail(error)
+        self._cost = max(perf_counter() - began, OFFLOADED_COST_MIN)
+
+    def _report(self, digest: Digest, state: bytes) -> None:
+        self._ended, self._last_error = trio.current_time(), ""
+        self._inbox.put(Digested(evolve(digest, state=state), describe_environment()))
+
+    def _fail(self, error: Exception) -> None:
+        self._ended = trio.current_time()
+        if self._last_error != (text := f"{error!r:.300}"):
+            self._last_error = text
+            log_event(
+                WARNING,
+                "state_not_compared",
+                "the state machine raised %(error)s while taking a digest. This server goes on, "
+                "but its state is not compared with the others until a digest succeeds",
+                error=text,
+            )
+
+
+def _hash(data: SnapshotData) -> bytes:
+    """Return the hash of the bytes, whatever their chunks."""
+    hashed = blake2b(digest_size=DIGEST_BYTES)
+    for chunk in (data,) if isinstance(data, bytes) else data:
+        hashed.update(chunk)
+    return hashed.digest()
+
+
+def _join(data: SnapshotData) -> bytes:
+    return data if isinstance(data, bytes) else b"".join(_cancellable(data))
+
+
+def _cancellable(chunks: Iterable[bytes]) -> Iterable[bytes]:
+    """Yield the chunks in a thread of trio, until its task is cancelled."""
+    for chunk in chunks:
+        trio.from_thread.check_cancelled()
+        yield chunk

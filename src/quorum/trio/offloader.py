@@ -1,0 +1,48 @@
+"""Reads the whole state of a large machine outside the event loop, so that heartbeats continue.
+
+Commands change such a state in place (see `LargeState`). A forked child process sees it as it was,
+so commands continue meanwhile. Where forking is switched off or unsafe, a thread reads the state
+itself, and no command is applied until it is done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from logging import WARNING
+
+import trio
+
+from quorum.log import log_event
+from quorum.machine.child_process import can_fork, chunks_from_child
+from quorum.machine.state_machine import SnapshotData
+
+
+class Offloader:
+    """Chooses between a child process and a thread, for one server."""
+
+    def __init__(self, *, fork: bool) -> None:
+        self._fork = fork
+
+    async def run(self, read: Callable[[], bytes]) -> SnapshotData:
+        """Return the result of `read`, whole or in chunks. Apply nothing until this returns.
+
+        The chunks raise `ChildLost` if the child process dies or hangs: call `stop_forking` then.
+        """
+        if self._fork and can_fork():
+            try:
+                return chunks_from_child(read)
+            except OSError as error:
+                self.stop_forking(error)
+        return await trio.to_thread.run_sync(read, abandon_on_cancel=True)
+
+    def stop_forking(self, error: Exception) -> None:
+        """Use a thread from now on."""
+        self._fork = False
+        log_event(
+            WARNING,
+            "fork_failed",
+            "the state could not be read in a forked process: %(error)s. Nothing is lost. Until "
+            "its restart this server uses a thread instead, and commands wait meanwhile. To avoid "
+            "the attempt, set `fork` to false in its `Config`",
+            error=str(error),
+        )

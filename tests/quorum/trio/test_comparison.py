@@ -1,0 +1,404 @@
+"""Servers compare their states by default: a difference is reported, and stops no majority."""
+
+from __future__ import annotations
+
+import random
+from contextlib import asynccontextmanager
+from itertools import count, pairwise
+
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import (
+    CommandMachine,
+    Config,
+    Members,
+    Replicated,
+    Sessions,
+    StateDiffers,
+    command,
+    open_replica,
+)
+from quorum.health import check
+from quorum.machine.replicated_object import INLINE_VALUES_MAX
+from quorum.testing import Cluster
+
+
+@define
+class Ledger:
+    """A deterministic state, with one command whose result is not."""
+
+    total: int = 0
+    tags: set[str] = field(factory=set)
+    padding: list[int] = field(factory=list)
+
+    @command
+    def add(self) -> int:
+        """Count."""
+        self.total += 1
+        self.tags.add(f"tag {self.total % 20}")
+        return self.total
+
+    @command
+    def reset(self) -> None:
+        """Make the total equal everywhere."""
+        self.total = 0
+        self.tags.clear()
+
+    @command
+    def guess(self) -> float:
+        """Return another number on each replica."""
+        return random.random()
+
+
+@define
+class Item:
+    """A nested class of the older release."""
+
+    name: str = ""
+    count: int = 0
+
+
+@define
+class Old:
+    """The older release."""
+
+    items: list[Item] = field(factory=list)
+    total: int = 0
+
+    @command
+    def add(self) -> None:
+        """Store an item."""
+        self.items.append(Item("tea", 1))
+
+
+@define
+class NewItem:
+    """The nested class, with its fields in another order, and one more."""
+
+    count: int = 0
+    note: str = ""
+    name: str = ""
+
+
+@define
+class New:
+    """The newer release, whose command even changes a new field."""
+
+    total: int = 0
+    calls: int = 0
+    items: list[NewItem] = field(factory=list)
+
+    @command
+    def add(self) -> None:
+        """Store an item, and count the calls after the third."""
+        self.items.append(NewItem(1, name="tea"))
+        self.calls += len(self.items) > 3
+
+
+class Total(CommandMachine):
+    """A machine that does not ask for a comparison."""
+
+    total = 0
+
+    def command(self, entry):
+        """Count."""
+        self.total += 1
+
+    def snapshot(self):
+        """Return the total."""
+        return b"%d" % self.total
+
+    def restore(self, snapshot):
+        """Set the total."""
+        self.total = int(snapshot)
+
+
+class ComparedTotal(Total):
+    """A machine that asks for it."""
+
+    state_digest = Total.snapshot
+
+
+class DefaultCluster(Cluster):
+    """Opens replicas as an application does, without `check`."""
+
+    @asynccontextmanager
+    async def _open(self, name):
+        machine = self.machines[name]
+        if hasattr(machine, "apply"):
+            async with super()._open(name) as server:
+                yield server
+            return
+        parts = {"storage": self.storages[name], "links": self.links[name], "config": self.config}
+        async with open_replica(name, machine, **parts, random=random.Random(name)) as replica:
+            self.replicas[name] = replica
+            yield replica.server
+
+
+@asynccontextmanager
+async def running(machine=Ledger, names="abc", **settings):
+    """Yield a cluster, its leader's name, and the other names."""
+    async with trio.open_nursery() as nursery:
+        cluster = DefaultCluster(nursery, machine, Members(voters=names), Config(**settings))
+        await cluster.start()
+        leader = (await cluster.leader()).id
+        yield cluster, leader, [name for name in names if name != leader]
+        nursery.cancel_scope.cancel()
+    assert cluster.failure is None
+
+
+async def write(cluster, name, seconds):
+    """Keep the cluster too busy to be quiet."""
+    for _ in range(round(seconds * 10)):
+        await cluster.replicas[name].do(Ledger.add)
+        await trio.sleep(0.1)
+
+
+def differences(cluster):
+    found = {name: server.statistics().difference for name, server in cluster.servers.items()}
+    return {name: each for name, each in found.items() if each}
+
+
+def warnings(caplog):
+    return {each.event for each in caplog.records if each.levelname != "INFO"}
+
+
+@pytest.mark.parametrize("busy", [True, False])
+async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, caplog, busy):
+    """It names a range that has the entry. The others go on, and it still votes."""
+    async with running() as (cluster, leader, (victim, other)):
+        await write(cluster, leader, 3)
+        cluster.machines[victim].total += 1000
+        index = cluster.servers[victim].applied_index
+        await write(cluster, leader, 3 if busy else 0.1)
+        await trio.sleep(0 if busy else 2)
+
+        assert [victim] == list(differences(cluster))
+        found = differences(cluster)[victim]
+        assert 1 < found.first <= index + 1 <= found.last
+        readiness = check(cluster.servers[victim].statistics())
+        assert not readiness.ready
+        assert f"entries {found.first} to {found.last}" in readiness.why
+        assert {"state_differs", "peer_differs"} == warnings(caplog)
+        with pytest.raises(StateDiffers):
+            await cluster.replicas[victim].read(lambda ledger: ledger.total)
+        with pytest.raises(StateDiffers, match="nothing was written"):
+            await cluster.replicas[victim].do(Ledger.add)
+        await cluster.stop(other)
+        assert await cluster.replicas[leader].do(Ledger.add) < 1000
+
+
+async def test_a_change_without_a_command_is_found_in_an_idle_cluster(autojump_clock):
+    """The comparison writes nothing to the log."""
+    async with running() as (cluster, leader, (victim, _)):
+        await trio.sleep(2)
+        index = cluster.servers[leader].statistics().last_index
+        cluster.machines[victim].total += 1
+        await trio.sleep(7)
+
+        assert [victim] == list(differences(cluster))
+        assert index == cluster.servers[leader].statistics().last_index
+
+
+async def test_an_outvoted_leader_hands_over(autojump_clock):
+    """The majority decides, not the leader."""
+    async with running() as (cluster, leader, (other, _)):
+        cluster.machines[leader].total += 1000
+        await write(cluster, other, 4)
+
+        assert [leader] == list(differences(cluster))
+        assert leader != (await cluster.leader()).id
+
+
+async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, monkeypatch):
+    """It answers no read under its lease, and sends no snapshot."""
+    monkeypatch.setattr("quorum.core.comparison._hand_over", lambda _: None)
+    async with running(tail_entries=0, lease_drift=0.1) as (cluster, leader, (other, wiped)):
+        cluster.machines[leader].total += 1000
+        await write(cluster, other, 3)
+        with pytest.raises(StateDiffers):
+            await cluster.servers[leader].read_barrier(lease=True)
+        await cluster.stop(wiped)
+        await write(cluster, other, 1)
+        await cluster.servers[leader].take_snapshot()
+        await cluster.start(wiped)
+        await trio.sleep(3)
+
+        assert 0 == cluster.servers[wiped].counters().snapshots_received
+
+
+@pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
+async def test_without_a_majority_all_report_and_go_on(autojump_clock, names):
+    """Nothing shows which state is right."""
+    async with running(names=names) as (cluster, _, _):
+        for number, name in enumerate(names):
+            cluster.machines[name].total = number if len(names) % 2 else number % 2
+        await trio.sleep(3)
+
+        for name in names:
+            readiness = check(cluster.servers[name].statistics())
+            assert readiness.ready
+            assert "differs" in readiness.difference
+            await cluster.replicas[name].do(Ledger.add)
+
+
+async def test_two_of_three_that_differ_report_it_and_the_third_decides(autojump_clock):
+    """The third server is down at first."""
+    async with running() as (cluster, leader, (victim, absent)):
+        await cluster.stop(absent)
+        cluster.machines[victim].total += 1
+        await trio.sleep(5)
+        assert [False, False] == [each.outvoted for each in differences(cluster).values()]
+
+        await cluster.start(absent)
+        await trio.sleep(3)
+        assert [victim] == list(differences(cluster))
+        assert differences(cluster)[victim].outvoted
+        await cluster.replicas[leader].do(Ledger.add)
+
+
+async def test_an_empty_disk_repairs_a_server_and_a_restart_may_not(autojump_clock):
+    """Its own snapshot has the wrong state."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].total += 1000
+        await write(cluster, leader, 1)
+        await cluster.servers[victim].take_snapshot()
+        await cluster.stop(victim)
+        await cluster.start(victim)
+        await trio.sleep(3)
+        assert [victim] == list(differences(cluster))
+
+        await cluster.stop(victim)
+        del cluster.storages[victim]
+        await cluster.start(victim)
+        await trio.sleep(5)
+        assert {} == differences(cluster)
+        assert 10 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
+
+
+async def test_a_server_whose_state_agrees_again_serves_again(autojump_clock):
+    """A later command has overwritten the difference."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].total += 1
+        await trio.sleep(3)
+        assert differences(cluster)
+        await cluster.replicas[leader].do(Ledger.reset)
+        await trio.sleep(3)
+        assert 1 == await cluster.replicas[victim].do(Ledger.add)
+
+
+async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
+    """Each server restarts from its own snapshot, or from the leader's."""
+    async with running(snapshot_entries=12, tail_entries=0) as (cluster, _, _):
+        for name, writer in zip("abc", "bca", strict=True):
+            await cluster.stop(name)
+            await write(cluster, writer, 3)
+            await cluster.start(name)
+            await write(cluster, writer, 3)
+        await trio.sleep(2)
+
+        assert not any("differ" in event for event in warnings(caplog))
+        for server in cluster.servers.values():
+            assert server.applied_index == server.statistics().compared
+
+
+@pytest.mark.parametrize("releases", [(Old, Old, New), (Old, New, New)])
+@pytest.mark.parametrize("writer", "ac")
+async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, writer):
+    """Either may write the first command. A real difference is still found."""
+    machines = (release() for release in releases)
+    async with running(machines.__next__) as (cluster, _, _):
+        for _ in range(6):
+            await trio.sleep(2)
+            await cluster.replicas[writer].do(type(cluster.machines[writer]).add)
+        await trio.sleep(2)
+        assert not any("differ" in event for event in warnings(caplog))
+
+        cluster.machines["b"].total += 1
+        await trio.sleep(10)
+        assert "b" in differences(cluster)
+        assert writer == "c" or differences(cluster)["b"].outvoted
+
+
+async def test_different_results_are_logged(autojump_clock, caplog):
+    """The states are equal, so all servers go on. This works after a restart, too."""
+    async with running(names="ab") as (cluster, leader, (other,)):
+        await write(cluster, leader, 1)
+        await cluster.servers[other].take_snapshot()
+        await cluster.stop(other)
+        await cluster.start(other)
+        await write(cluster, leader, 3)
+        assert "results_differ" not in warnings(caplog)
+        await cluster.replicas[leader].do(Ledger.guess)
+        await trio.sleep(3)
+
+        assert "results_differ" in warnings(caplog)
+        assert {} == differences(cluster)
+
+
+async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatch, caplog):
+    """The warning has only the settings that differ."""
+    names = {}
+
+    def describe():
+        return (
+            f"Python 3.11\ntime zone {names.setdefault(trio.lowlevel.current_task(), len(names))}"
+        )
+
+    monkeypatch.setattr("quorum.trio.digest_taker.describe_environment", describe)
+    async with running(names="ab"):
+        await trio.sleep(20)
+    lines = [each.getMessage() for each in caplog.records if each.event == "environment_differs"]
+    assert 2 == len(lines)
+    assert all("time zone 1" in line and "Python" not in line for line in lines)
+
+
+@pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
+@pytest.mark.parametrize("kind", [Total, ComparedTotal])
+async def test_a_machine_of_bytes_is_compared_if_it_asks(autojump_clock, kind, wrap):
+    """Its snapshots may differ for equal states."""
+    async with running(lambda: wrap(kind())) as (cluster, _, (victim, _)):
+        getattr(cluster.machines[victim], "machine", cluster.machines[victim]).total = 5
+        await trio.sleep(3)
+        assert (kind is ComparedTotal) == (victim in differences(cluster))
+
+
+async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
+    """The log says that the state is not compared."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].padding.append(object())
+        await write(cluster, leader, 3)
+        assert {"state_not_compared"} == warnings(caplog)
+
+
+async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock, monkeypatch):
+    """Here each seems to take 0.1 s, and a difference is still found."""
+    ticks, times = count(), {}
+    monkeypatch.setattr("quorum.trio.digest_taker.thread_time", lambda: next(ticks) / 10)
+
+    def state_digest(machine):
+        times.setdefault(machine, []).append(trio.current_time())
+        return b"%d" % machine.state.total
+
+    monkeypatch.setattr(Replicated, "state_digest", state_digest)
+    async with running() as (cluster, leader, (victim, _)):
+        await write(cluster, leader, 5)
+        cluster.machines[victim].total += 1
+        await write(cluster, leader, 15)
+        assert [victim] == list(differences(cluster))
+    for each in times.values():
+        assert min(later - earlier for earlier, later in pairwise(each[1:])) >= 2
+
+
+@pytest.mark.parametrize("fork", [True, False])
+async def test_a_large_state_is_compared_outside_the_event_loop(fork):
+    """This uses the real clock, because a child process or a thread does the work."""
+    large = lambda: Ledger(padding=list(range(2 * INLINE_VALUES_MAX)))
+    async with running(large, fork=fork, election_timeout=1.0) as (cluster, _, (victim, _)):
+        assert Replicated(large()).is_large()
+        cluster.machines[victim].padding[7] = 0
+        with trio.fail_after(60):
+            while not check(cluster.servers[victim].statistics()).why.count("majority"):  # noqa: ASYNC110
+                await trio.sleep(0.05)

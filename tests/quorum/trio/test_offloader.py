@@ -1,0 +1,164 @@
+"""A large state is read in a child process or in a thread, while the event loop goes on."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import signal
+import threading
+import time
+from typing import Any
+
+import pytest
+import trio
+from attrs import define, field
+
+from quorum import Config, Replicated, SnapshotFailed, command
+from quorum.machine import child_process
+from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
+from quorum.machine.replicated_object import INLINE_VALUES_MAX
+from quorum.testing import open_cluster
+
+SIZE = 2 * INLINE_VALUES_MAX
+
+
+@define
+class Numbers:
+    """A large state."""
+
+    items: list[Any] = field(factory=lambda: list(range(SIZE)))
+
+    @command
+    def add(self) -> None:
+        """Grow by one."""
+        self.items.append(0)
+
+    @command
+    def spoil(self) -> None:
+        """Store what no snapshot can hold."""
+        self.items.append(object())
+
+
+def quick(*, fork=True):
+    return Config(heartbeat=0.01, election_timeout=0.05, tail_entries=0, fork=fork)
+
+
+@pytest.fixture
+def forks(monkeypatch):
+    """The process IDs of all forked children. Threads of other tests do not prevent a fork."""
+    children, fork = [], os.fork
+
+    def counted():
+        children.append(fork())
+        return children[-1]
+
+    monkeypatch.setattr(os, "fork", counted)
+    monkeypatch.setattr("quorum.trio.offloader.can_fork", lambda: True)
+    return children
+
+
+async def snapshot_during_a_command(config):
+    """Return the size of the state after a restart from that snapshot, without the first items."""
+    async with open_cluster(Numbers, names=["a"], config=config) as cluster:
+        await cluster.replicas["a"].do(Numbers.add)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.servers["a"].take_snapshot)
+            for _ in range(3):
+                await cluster.replicas["a"].do(Numbers.add)
+        await cluster.stop("a")
+        await cluster.start("a")
+        assert cluster.servers["a"].statistics().snapshot_index
+        return await cluster.replicas["a"].read(lambda state: len(state.items) - SIZE)
+
+
+@pytest.mark.parametrize("fork", [True, False])
+async def test_a_snapshot_has_no_later_command(forks, monkeypatch, fork):
+    """A child has its own copy, and for a thread the commands wait."""
+    take = Replicated.snapshot
+    monkeypatch.setattr(Replicated, "snapshot", lambda self: time.sleep(0.1) or take(self))
+
+    assert 4 == await snapshot_during_a_command(quick(fork=fork))
+    assert fork == len(forks)
+
+
+async def test_heartbeats_continue_without_a_fork(monkeypatch):
+    """The snapshot here ends only when the leader has sent twenty more messages."""
+    take, done = Replicated.snapshot, threading.Event()
+    async with open_cluster(Numbers, config=Config(fork=False)) as cluster:
+        leader = await cluster.leader()
+        monkeypatch.setattr(Replicated, "snapshot", lambda self: done.wait(30) and take(self))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leader.take_snapshot)
+            goal = leader.counters().messages_sent + 20
+            while leader.counters().messages_sent < goal:  # noqa: ASYNC110 - there is no event
+                await trio.sleep(0.01)
+            assert 0 == leader.counters().snapshots_taken
+            done.set()
+
+
+def crash():
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def refuse():
+    raise OSError("no memory")
+
+
+@pytest.mark.parametrize("fault", ["refused", "crash", "hang"])
+async def test_a_thread_takes_over_when_the_child_fails(forks, monkeypatch, caplog, fault):
+    """A library's fork handler may crash the child or block it. The caller notices nothing."""
+    fork, handler = os.fork, crash if fault == "crash" else threading.Event().wait
+    monkeypatch.setattr(os, "fork", refuse if fault == "refused" else lambda: fork() or handler())
+    monkeypatch.setattr(child_process, "IDLE_POLLS_MAX", 2)
+
+    assert 4 == await snapshot_during_a_command(quick())
+    assert ["fork_failed"] == [each.event for each in caplog.records if each.levelname != "INFO"]
+
+
+@pytest.mark.parametrize("fork", [True, False])
+async def test_an_error_of_the_state_reaches_the_caller(forks, fork):
+    """It names the field, and is not taken for a failure of the fork."""
+    async with open_cluster(Numbers, names=["a"], config=quick(fork=fork)) as cluster:
+        await cluster.replicas["a"].do(Numbers.spoil)
+        with pytest.raises(SnapshotFailed, match="field `items"):
+            await cluster.servers["a"].take_snapshot()
+
+
+def test_a_process_with_a_native_thread_does_not_fork():
+    """Libraries such as gRPC have threads that Python does not know."""
+    libc, thread, (reader, writer) = ctypes.CDLL(None), ctypes.c_ulong(), os.pipe()
+    stream = ctypes.CFUNCTYPE(ctypes.c_void_p, ctypes.c_int, ctypes.c_char_p)(("fdopen", libc))
+    file = ctypes.c_void_p(stream(reader, b"r"))
+    assert 0 == libc.pthread_create(ctypes.byref(thread), None, libc.fgetc, file)
+    try:
+        assert not can_fork()
+    finally:
+        os.close(writer)
+        libc.pthread_join(thread, None)
+        libc.fclose(file)
+
+
+def test_a_child_that_is_killed_gives_an_error():
+    """An incomplete snapshot must not be saved."""
+    with pytest.raises(ChildLost, match="ended without a result"):
+        b"".join(chunks_from_child(crash))
+
+
+def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path):
+    """It would keep ports and the lock of the data directory."""
+    reader, writer = os.pipe()
+    path = tmp_path / "pid"
+
+    def hang():
+        path.symlink_to(str(os.getpid()))
+        time.sleep(600)
+
+    chunks = chunks_from_child(hang)
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe:
+        assert b"" == pipe.read()
+    while not path.is_symlink():
+        assert b"" == next(chunks)
+    del chunks
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(path.readlink().name), 0)

@@ -1,0 +1,102 @@
+"""Broken rules that keep replicas equal, or report when they are not."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from quorum.core import comparison, reads, replication
+from quorum.machine import local_errors, object_graph
+from quorum.trio.offloader import Offloader
+from tests.sabotage.rows import Named, broken
+
+ERRORS = "tests/quorum/machine/test_local_errors.py::"
+SHARED = "tests/quorum/machine/test_shared_objects.py::"
+COMPARISON = "tests/quorum/trio/test_comparison.py::"
+
+
+def blind(function):
+    """Return a rule of the core that does not see that its server is outvoted."""
+
+    def sabotaged(state, *arguments):
+        outvoted, state.outvoted = state.outvoted, False
+        try:
+            return function(state, *arguments)
+        finally:
+            state.outvoted = outvoted
+
+    return sabotaged
+
+
+@broken(Named(ERRORS + "test_the_server_stops_and_applies_the_entry_after_its_restart"))
+def local_error_taken_for_a_result(patch):
+    """A server that is short of memory skips a command and goes on."""
+    patch.setattr(local_errors, "_is_local", lambda _: False)
+
+
+@broken(Named(ERRORS + "test_a_deterministic_error_is_the_result"))
+def callers_error_stops_the_server(patch):
+    """A server takes the error that a proposer is handling for one of the command."""
+    patch.setattr(local_errors, "_is_callers", lambda _: False)
+
+
+@broken(Named(SHARED + "test_an_object_in_several_places_is_restored_as_one"))
+def shared_object_restored_twice(patch):
+    """A snapshot makes two objects of one."""
+    patch.setattr("quorum.machine.object_snapshot.shared_places", lambda _: [])
+
+
+@broken(
+    Named(SHARED + "test_an_argument_that_would_arrive_as_an_equal_but_other_value_is_rejected")
+)
+def equal_argument_accepted(patch):
+    """A command receives a value of another class than its caller passed."""
+    patch.setattr(object_graph, "_stands_for", lambda value, copy: value == copy)
+
+
+@broken(Named(COMPARISON + "test_an_outvoted_server_says_so_and_answers_nothing"))
+def outvoted_server_reads(patch):
+    """A server answers linearizable reads from a state that the majority does not have."""
+    patch.setattr(reads, "answer", blind(reads.answer))
+
+
+@broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
+def outvoted_leader_reads_under_its_lease(patch):
+    """A leader answers lease reads from a state that the majority does not have."""
+    patch.setattr(reads, "leased_index", blind(reads.leased_index))
+
+
+@broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))
+def outvoted_leader_sends_its_state(patch):
+    """A leader sends a snapshot of a state that the majority does not have."""
+    patch.setattr(replication, "_send_snapshot", blind(replication._send_snapshot))
+
+
+@broken(Named(COMPARISON + "test_without_a_majority_all_report_and_go_on"))
+def difference_stops_a_majority(patch):
+    """A server counts itself as outvoted by any other state."""
+    differ = comparison._differ
+    patch.setattr(comparison, "_differ", lambda *given, outvoted: differ(*given, outvoted=True))
+
+
+@broken(Named(COMPARISON + "test_restarts_and_snapshots_raise_no_alarm"))
+def digest_under_the_wrong_index(patch):
+    """A restarted server reports its state as that of the entry before."""
+    digested = comparison.on_digested
+
+    def sabotaged(state, event):
+        digest = event.digest
+        digested(
+            state, evolve(event, digest=evolve(digest, index=digest.index - bool(digest.start)))
+        )
+
+    patch.setattr(comparison, "on_digested", sabotaged)
+
+
+@broken(Named("tests/quorum/trio/test_offloader.py::test_a_snapshot_has_no_later_command"))
+def commands_applied_during_a_snapshot(patch):
+    """A thread reads the state while commands change it."""
+
+    async def sabotaged(_, read):
+        return (read() for _ in range(1))
+
+    patch.setattr(Offloader, "run", sabotaged)
