@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
@@ -12,7 +12,7 @@ from attrs import define, field
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import Members, MemoryStorage, backup
-from quorum.batteries import Changes, ChangesLost, Leases, Lock, Value
+from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.core.lineage import succeeds
 from quorum.recover import recover
 from quorum.testing import open_cluster
@@ -26,7 +26,6 @@ ALONE = Members(voters=("n1",))
 class App:
     leases: Leases[str] = field(factory=Leases)
     value: Value[str] = field(factory=Value)
-    lock: Lock = field(factory=Lock)
 
 
 def parts(app):
@@ -34,9 +33,9 @@ def parts(app):
 
 
 @asynccontextmanager
-async def serve(storage, port):
+async def serve(storage, port, kind=App):
     links = quorum.TcpLinks("n1", "test", listen=("127.0.0.1", port), config=QUICK)
-    async with quorum.open_replica("n1", App(), storage=storage, links=links, config=QUICK) as app:
+    async with quorum.open_replica("n1", kind(), storage=storage, links=links, config=QUICK) as app:
         await app.server.wait_leader()
         yield app
 
@@ -113,6 +112,39 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
                 await session.propose(b"")
         with pytest.raises(ChangesLost):
             await anext(Changes(parts(cluster.replicas["n1"])[0], after=revision))
+
+
+@pytest.mark.parametrize("name", [None, "pump"])
+async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins(tmp_path, name):
+    """It cannot reach the new cluster, so it runs for its whole lease. The next token is higher."""
+    (port,), file, kind, events = free_ports(1), tmp_path / "backup", Locks if name else Lock, []
+
+    async def hold_for_ever(client, task_status):
+        with suppress(LeaseLost):
+            async with hold(client, name=name, lease=2.0) as token:
+                task_status.started(token)
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    events.append("ended")
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client, trio.open_nursery() as nursery:
+        async with serve(MemoryStorage(members=ALONE), port, kind):
+            await client.backup(file)
+            old = await nursery.start(hold_for_ever, client)
+        restarted = serve(await restored(file), 0, kind)
+        async with restarted as lock, hold(lock, name=name, lease=2.0) as new:
+            assert ["ended"] == events
+            assert old < new
+
+
+def test_a_recovery_revokes_the_tokens_in_the_backup():
+    """Their holders may have lost the lock since."""
+    locks = Locks()
+    token, _ = locks.acquire("pump", "ann", 60.0, quorum.Moment(5, 0.0))
+    locks._after_recovery(quorum.Moment(1000, 1.0))
+    assert not locks.renew("pump", token, 60.0, quorum.Moment(1001, 2.0))
+    assert (0, 58.0) == locks.acquire("pump", "bob", 60.0, quorum.Moment(1002, 2.0))
 
 
 async def test_old_servers_that_return_as_a_majority_do_not_touch_the_new_cluster(

@@ -19,7 +19,13 @@ def healthy():
     recovered = Recovered(mark=SnapshotMark(members=Members(voters=("ann", "bob", "cem"))))
     statistics = Raft("ann", recovered, Config(), now=0.0, random=Random(1)).statistics()
     return evolve(
-        statistics, leader="bob", caught_up=True, silent=(), applied=500, cluster_commit=1000
+        statistics,
+        vote_counts=True,
+        leader="bob",
+        caught_up=True,
+        silent=(),
+        applied=500,
+        cluster_commit=1000,
     )
 
 
@@ -43,6 +49,11 @@ def test_a_server_is_ready_with_a_leader_and_nearly_all_entries(healthy):
             {"leader": None, "silent": ("bob", "cem")},
             "no leader is known, and there is no answer from bob, cem",
         ),
+        (
+            {"stalled": True},
+            "the disk has stalled: a write is under way for longer than disk_grace",
+        ),
+        ({"vote_counts": False}, "its vote does not count yet"),
         ({"caught_up": False}, "receiving the state: 500 entries behind"),
         ({"applied": -1}, "catching up: 1001 entries behind, 1000 are allowed"),
     ],
@@ -51,3 +62,10 @@ def test_a_server_that_is_not_ready_says_why(healthy, change, why):
     """The reason is a human-readable sentence."""
     readiness = check(evolve(healthy, **change))
     assert (False, why) == (readiness.ready, readiness.why)
+
+
+@pytest.mark.parametrize(("joining", "ready"), [((), True), (("ann",), False)])
+def test_a_learner_is_ready_unless_it_is_meant_to_vote(healthy, joining, ready):
+    """A joining one is about to count for the majority."""
+    members = Members(voters=("bob",), learners=("ann",), joining=joining)
+    assert ready == check(evolve(healthy, members=members, vote_counts=False)).ready

@@ -10,6 +10,7 @@ from tests.sabotage import (
     membership,
     operation,
     reads,
+    recovery,
     releases,
     replicas,
     replication,
@@ -20,6 +21,7 @@ from tests.sabotage.rows import Row
 
 CHAPTERS = (
     elections,
+    recovery,
     replication,
     membership,
     reads,

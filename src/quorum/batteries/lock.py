@@ -11,6 +11,10 @@ shortly before another client can acquire the lock. A thread cannot be cancelled
 
 **The fencing token** makes the lock safe. It increases with each holder. Send it with each request
 to the protected resource, which must reject tokens below the highest one it has seen.
+
+**A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
+starts no block until its own lease has passed since the recovery, or `RECOVERY_WAIT_MAX` if that is
+less. All tokens from before are revoked, and the new ones are higher.
 """
 
 from __future__ import annotations
@@ -49,6 +53,9 @@ STAMP_SECONDS: Final = 0.001
 
 SLOW_ANSWERS_MAX: Final = 8
 """Answers in a row that may each take over a third of the lease, before `hold` gives up."""
+
+RECOVERY_WAIT_MAX: Final = LEASE
+"""The longest time in seconds for which no block starts after a recovery of the cluster."""
 
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
@@ -97,17 +104,20 @@ class Lock:
     """The holder's name, for display."""
     until: float = 0.0
     """End of the lease, in cluster time."""
+    recovered_at: float | None = None
+    """The cluster time of the cluster's last recovery."""
 
     @command
     def acquire(self, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
         """Take the lock if it is free, or its lease has ended.
 
         Return `(token, 0)` on success, or else `(0, seconds until the current lease expires)`.
+        Just after a recovery it is `(token, seconds for which a forgotten holder may still run)`.
         """
         if self.token and at.time < self.until:
             return 0, self.until - at.time
         self.token, self.holder, self.until = at.index, holder, at.time + lease
-        return self.token, 0.0
+        return self.token, _recovery_wait(self.recovered_at, lease, at)
 
     @command
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
@@ -129,19 +139,27 @@ class Lock:
         """Return True if the lock has no holder. An expired lease still counts as held."""
         return not self.token
 
+    def _after_recovery(self, at: Moment) -> None:
+        self.recovered_at = at.time
+        if self.token:
+            self.token = at.index  # its holder cannot renew it, and the lease runs out
+
 
 @define
 class Locks:
     """Named locks, which are created on demand and deleted on release."""
 
     held: dict[str, Lock] = field(factory=dict)
+    recovered_at: float | None = None
+    """See `Lock.recovered_at`."""
 
     @command
     def acquire(self, name: str, holder: str, lease: float, at: Moment = NOW) -> tuple[int, float]:
         """See `Lock.acquire`."""
         for over in [each for each, lock in self.held.items() if lock.until <= at.time]:
             del self.held[over]  # its lease has expired
-        return self.held.setdefault(name, Lock()).acquire(holder, lease, at)
+        lock = self.held.setdefault(name, Lock(recovered_at=self.recovered_at))
+        return lock.acquire(holder, lease, at)
 
     @command
     def renew(self, name: str, token: int, lease: float, at: Moment = NOW) -> bool:
@@ -159,6 +177,18 @@ class Locks:
     def is_free(self, name: str) -> bool:
         """See `Lock.is_free`."""
         return name not in self.held
+
+    def _after_recovery(self, at: Moment) -> None:
+        self.recovered_at = at.time
+        for lock in self.held.values():
+            lock._after_recovery(at)  # noqa: SLF001 - only fields are told by the server
+
+
+def _recovery_wait(recovered_at: float | None, lease: float, at: Moment) -> float:
+    """Return the seconds for which a holder from before the recovery may rely on such a lease."""
+    if recovered_at is None:
+        return 0.0
+    return max(0.0, recovered_at + min(lease, RECOVERY_WAIT_MAX) - at.time)
 
 
 class _LockReference:
@@ -286,6 +316,9 @@ async def _acquire(lock: _LockReference) -> tuple[int, float]:
         token, left = await lock.acquire()
         if not token:
             await lock.wait_free(left)
+        elif left:  # the cluster was just recovered
+            await lock.release(token)
+            await trio.sleep(left + EXPIRY_MARGIN)
         elif (fresh := await _refresh(lock, token, asked)) is not None:
             return token, fresh
 

@@ -26,6 +26,7 @@ from quorum.errors import (
     StateDiffers,
     Stopped,
     Superseded,
+    Unavailable,
 )
 from quorum.trio.suspend import suspend
 
@@ -119,11 +120,13 @@ class Waiter:
 class SharedWaiter:
     """The result that several tasks wait for. A task costs less here than a `Waiter` of its own."""
 
-    __slots__ = ("_early", "_tasks", "callers")
+    __slots__ = ("_early", "_tasks", "callers", "expires")
 
     def __init__(self) -> None:
         self.callers = 1
         """The number of requests that share it, including cancelled ones."""
+        self.expires = inf
+        """The time, on trio's clock, at which the callers get an error."""
         self._tasks: list[trio.lowlevel.Task] = []
         self._early: Any = None
         """The outcome, for a lone caller whose request ended before it began to wait."""
@@ -180,6 +183,8 @@ class Group:
     term: Term = 0
     expires: float = inf
     """The time, on trio's clock, at which the callers get an error."""
+    has_lost_leader: bool = False
+    """True if the leader that appended its entries is gone."""
 
     @property
     def entries(self) -> int:
@@ -296,6 +301,19 @@ def overdue(silent: tuple[NodeId, ...] = ()) -> ProposalError:
         f"the leader was lost, and no new one has decided since{reason}: it may have happened or "
         f"may yet; read the state before a retry"
     )
+
+
+def timed_out() -> ProposalError:
+    """Return the error for a change that has no result after the server's timeout."""
+    return Indeterminate(
+        "the request has no result in time: it may have happened or may yet; read the state before "
+        "a retry"
+    )
+
+
+def read_timed_out() -> ProposalError:
+    """Return the error for a read that has no answer after the server's timeout."""
+    return Unavailable("this server has not confirmed and applied the newest entries in time")
 
 
 def stalled() -> ProposalError:

@@ -10,7 +10,8 @@ A proposal goes through three stages:
    applied *before* that index, because terms never decrease along a log.
 
 A server that lost its leader may never see an entry that decides. Its callers then wait for
-`DOUBT_TIMEOUTS` election timeouts at most.
+`DOUBT_TIMEOUTS` election timeouts at most. No request waits longer than `Pending.timeout`. One
+timer serves all of them, because a cancel scope for each would cost much of the throughput.
 
 A proposal has its own `Waiter`, and readers share one. All callers of a batch are woken in a loop.
 """
@@ -22,6 +23,8 @@ from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, NoReturn
+
+import trio
 
 from quorum.config import Config
 from quorum.core.codec import MEMBERS_BYTES_MAX
@@ -45,10 +48,12 @@ from quorum.trio.futures import (
     Waiter,
     interrupted,
     overdue,
+    read_timed_out,
     refused,
     skipped,
     stalled,
     superseded,
+    timed_out,
 )
 
 DOUBT_TIMEOUTS = 10
@@ -80,6 +85,8 @@ class Pending:
         """Called when `gather` has a new event. It may complete the request at once."""
         self.silent_voters: Callable[[], tuple[NodeId, ...]] = tuple
         """Returns the voters that do not answer, for the texts of errors."""
+        self.timeout = inf
+        """Seconds after which a request without an answer fails."""
         self.deadline: float = inf
         """The time, on trio's clock, at which `expire` must be called."""
 
@@ -128,6 +135,7 @@ class Pending:
         if waiter is None:
             tag = next(self._tags)
             waiter = self._new_reads[lease, max_age] = self._reads[tag] = SharedWaiter()
+            waiter.expires = self._next_expiry()
             self._events.append(ReadRequested(tag, lease, max_age))
             self.on_request()
         else:
@@ -236,7 +244,7 @@ class Pending:
         """Limit the wait for results, because the leader has changed and they may never come."""
         expires = now + DOUBT_TIMEOUTS * self._config.election_timeout
         for group in self._admitted:
-            group.expires = min(group.expires, expires)
+            group.expires, group.has_lost_leader = min(group.expires, expires), True
             self.deadline = min(self.deadline, group.expires)
 
     def disk_stalled(self) -> None:
@@ -260,9 +268,15 @@ class Pending:
         silent = self.silent_voters()
         for group in self._admitted:
             if group.expires <= now:
-                self._fail(group, lambda: overdue(silent))
+                self._fail(group, partial(overdue, silent) if group.has_lost_leader else timed_out)
         self._sweep()
-        self.deadline = min((group.expires for group in self._admitted), default=inf)
+        for tag in [tag for tag, group in self._asked.items() if group.expires <= now]:
+            self._fail(self._take(tag), timed_out)
+        for tag in [tag for tag, waiter in self._reads.items() if waiter.expires <= now]:
+            self._take_read(tag).fail(read_timed_out)
+        self._new_reads = {key: it for key, it in self._new_reads.items() if it.expires > now}
+        waiting = (*self._admitted, *self._asked.values(), *self._reads.values())
+        self.deadline = min((each.expires for each in waiting), default=inf)
 
     def close(self, error: MakeError) -> None:
         """Fail all requests, because the server stops. Later ones raise this error at once."""
@@ -327,10 +341,19 @@ class Pending:
     def _ask(self, group: Group) -> Tag:
         tag = next(self._tags)
         self._asked[tag] = group
+        group.expires = self._next_expiry()
         return tag
 
+    def _next_expiry(self) -> float:
+        """Return the time at which a new request fails, and let `deadline` cover it."""
+        if self.timeout == inf:
+            return inf
+        expires = trio.current_time() + self.timeout
+        self.deadline = min(self.deadline, expires)
+        return expires
+
     def _take(self, tag: Tag) -> Group:
-        """Remove and return a group; an empty one if `close` has settled it already."""
+        """Remove and return a group; an empty one if `close` or `expire` has settled it already."""
         return self._asked.pop(tag, None) or Group()
 
     def _take_read(self, tag: Tag) -> SharedWaiter:

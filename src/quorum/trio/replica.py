@@ -290,6 +290,7 @@ async def open_replica(
             config=evolve(config, forward=True),
             random=random,
             check=check,
+            timeout=timeout,
         ) as server,
         background_tasks() as nursery,
         open_claims(timeout) as claims,

@@ -25,7 +25,7 @@ from quorum.errors import (
     Unavailable,
 )
 
-__all__ = ["FinalError", "pauses", "retry"]
+__all__ = ["FinalError", "pauses", "retry", "within"]
 
 T = TypeVar("T")
 
@@ -52,18 +52,19 @@ async def retry(
     attempt: Callable[[], Awaitable[T]],
     *,
     random: Random,
-    timeout: float = inf,  # noqa: ASYNC109 - attempts end by themselves, and are not cancelled
+    timeout: float = inf,  # noqa: ASYNC109 - the error must say what became of the attempts
     waited: float = 0.0,
     writes: bool = True,
 ) -> T:
     """Call `attempt` until it returns, and return its result.
 
     Args:
-        attempt: makes one request, and ends by itself. `NotLeader`, `Overloaded`, `Superseded`,
-            `Indeterminate`, `Unavailable` and `Stopped` lead to another attempt, `FinalError` and
-            all other errors do not.
+        attempt: makes one request, and ends by itself within `timeout`. `NotLeader`, `Overloaded`,
+            `Superseded`, `Indeterminate`, `Unavailable` and `Stopped` lead to another attempt,
+            `FinalError` and all other errors do not.
         random: varies the pauses, so that clients do not retry at the same moment.
-        timeout: seconds after which no further attempt is made.
+        timeout: seconds after which it gives up. An attempt that begins late is cancelled then. The
+            first one usually needs no cancel scope, which would slow each command.
         waited: seconds of the timeout that the caller has already spent in a queue.
         writes: False if the attempts change nothing, so that their outcome is never in doubt.
 
@@ -76,7 +77,9 @@ async def retry(
     began, in_doubt = trio.current_time() - waited, False
     for pause in pauses(random):
         try:
-            return await attempt()
+            if waited < BACKOFF_MIN:
+                return await attempt()
+            return await within(timeout - waited, attempt)
         except FinalError as final:
             raise final.make_error(in_doubt) from None
         except (Indeterminate, Stopped) as error:
@@ -91,7 +94,15 @@ async def retry(
         if seconds + pause > timeout:
             raise _unavailable(seconds, last, in_doubt=in_doubt) from last
         await trio.sleep(pause)
+        waited = trio.current_time() - began
     raise AssertionError("pauses do not end")
+
+
+async def within(seconds: float, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Make an attempt; cancel it and raise `Indeterminate` if it has not ended in time."""
+    with trio.move_on_after(max(seconds, BACKOFF_MIN)):
+        return await attempt()
+    raise Indeterminate("the request has got no answer in time")
 
 
 def pauses(random: Random) -> Iterator[float]:

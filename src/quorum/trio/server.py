@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from logging import WARNING
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -51,9 +52,9 @@ UPGRADE_TIMEOUTS = 4
 class Server:
     """A running server. Made by `open_server`; every method may be called from any task.
 
-    Every request ends with its result, or with one of the errors in `quorum.errors`. There are no
-    timeouts here: use trio's (`with trio.fail_after(1): await server.propose(...)`). A request that
-    is cancelled leaves nothing behind, but may still take effect.
+    Every request ends with its result, or with one of the errors in `quorum.errors`. To limit the
+    time, use the `timeout` of `open_server`, or trio's cancel scopes. A request that is cancelled
+    leaves nothing behind, but may still take effect.
     """
 
     def __init__(self, loop: Loop) -> None:
@@ -412,13 +413,15 @@ async def open_server(
     config: Config = Config(),  # noqa: B008 - a frozen value
     random: Random | None = None,
     check: int = 0,
+    timeout: float = inf,  # noqa: ASYNC109 - it limits each request, not this function
 ) -> AsyncIterator[Server]:
     """Run a server for as long as the `async with` block; leaving it stops the server.
 
     `machine` must be in its initial state: snapshot and log bring it up to date. The storage is
     closed at the end. When the storage, the machine or the link fails, the block is cancelled and
     the error raised. `random` spreads the election timeouts and must differ between servers; by
-    default it does.
+    default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
+    `Indeterminate`.
 
     The servers compare the states of a `Comparable` machine from time to time. In tests, `check=1`
     takes a digest after every entry, so that a difference is reported with its exact entry. A
@@ -442,6 +445,7 @@ async def open_server(
             searching=isinstance(links, FindsCluster),
         )
         loop = Loop(core, machine, storage=storage, links=links, config=config, check=check)
+        loop.pending.timeout = timeout
         async with trio.open_nursery() as nursery:
             try:
                 with trio.CancelScope() as block:

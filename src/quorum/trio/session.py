@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from logging import DEBUG
 from math import inf
 from random import Random
@@ -36,7 +37,7 @@ from quorum.machine.session_requests import (
     keep_alive_request,
     open_request,
 )
-from quorum.trio.retry import FinalError, pauses, retry
+from quorum.trio.retry import FinalError, pauses, retry, within
 
 Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
 """Makes one attempt to have a command applied, at the server that is believed to lead."""
@@ -74,11 +75,12 @@ class Session:
         """Sequence numbers of commands without a result, lowest first."""
         self._room = trio.lowlevel.ParkingLot()
 
-    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
+    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """Have a command applied once; return its result. If `patient`, there is no timeout.
 
         If the caller is cancelled, the command is not sent again. It is applied at most once,
-        possibly after the cancellation.
+        possibly after the cancellation. `waited` is the part of the timeout that it has already
+        spent, in seconds.
 
         Raises:
             CommandFailed: it was applied, and the state machine answered with an error.
@@ -87,7 +89,6 @@ class Session:
             Unavailable: there was no result within the session's timeout.
 
         """
-        waited = 0.0
         while self._next - self._lowest_in_flight >= self._window:
             began = trio.current_time()
             await self._room.park()
@@ -207,7 +208,12 @@ async def open_session(
         raise ConfigError(f"ttl is {ttl} s, must be at least 0.001; no session was opened")
     random = random or Random()
     ttl_ms = 0 if ttl is None else min(round(ttl * 1000), UINT_MAX)
-    session = await begin_session(propose, ttl_ms, random, timeout)
+
+    async def propose_in_time(request: bytes) -> Any:
+        return await within(timeout, partial(propose, request))
+
+    attempt = propose if timeout == inf else propose_in_time
+    session = await begin_session(attempt, ttl_ms, random, timeout)
     problem: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -262,13 +268,13 @@ class LazySession:
         """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
         while True:
             try:
-                session = await self._open()
+                session, waited = await self._open()
             except Unavailable:
                 if patient:
                     continue
                 raise
             try:
-                return await session.propose(command, patient=patient)
+                return await session.propose(command, patient=patient, waited=waited)
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise
@@ -278,9 +284,10 @@ class LazySession:
         if self._session is not None:
             await self._session.close()
 
-    async def _open(self) -> Session:
+    async def _open(self) -> tuple[Session, float]:
+        """Return an open session, and the seconds that this has taken."""
         if self._session is not None and not self._session.is_stale:
-            return self._session  # without the lock, for which callers would queue up
+            return self._session, 0.0  # without the lock, for which callers would queue up
         began = trio.current_time()
         async with self._opening:
             if self._session is None or self._session.is_stale:
@@ -288,4 +295,4 @@ class LazySession:
                 self._session = await begin_session(
                     self._propose, 0, self._random, self._timeout, waited=waited
                 )
-            return self._session
+            return self._session, trio.current_time() - began

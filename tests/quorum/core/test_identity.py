@@ -236,3 +236,28 @@ def test_an_empty_server_is_not_ready_with_a_snapshot_that_is_behind(group):
 
     group.step("c", SnapshotArrived("a", mark.term, 1, mark))
     assert not group.nodes["c"].statistics().caught_up
+
+
+def test_a_message_without_an_identity_is_reported(make_group):
+    """A driver that leaves it out would otherwise get a leader that refuses all commands."""
+    group = make_group("")
+    group.add("a", MEMBERS, server_id="a1")
+    group.step("a", Received("b", RequestVote(1, 0, 0)))
+
+    assert group.mail == []
+    assert "pass it to `Received`" in reports(group, "a")["no_identity"]
+
+
+def test_a_server_that_has_missed_the_replacement_of_two_disks_reports_no_loss(make_group):
+    """Its configuration is outdated, and a recovery of its data would lose writes."""
+    group, members = make_group(""), Members(voters=tuple("abcde"))
+    for name in members.voters:
+        group.add(name, members, server_id=f"{name}1")
+    group.elect("a")
+    for name in "bcd":
+        group.add(name, members, server_id=f"{name}2")
+        group.pass_time(3.0, without("e"))
+
+    group.pass_time(3.0, lambda _s, to, message: to != "e" or not hasattr(message, "entries"))
+    assert group.nodes["e"].statistics().leader is None
+    assert group.nodes["e"].statistics().lost == ()

@@ -79,3 +79,9 @@ async def test_there_is_an_end_to_retries(autojump_clock, error, writes, never_h
     assert str(error) in str(caught.value)
     assert never_happened == caught.value.never_happened
     assert 4.0 <= trio.current_time() - began <= 5.0
+
+
+async def test_a_late_attempt_is_cancelled_at_the_timeout(autojump_clock):
+    """Its outcome is unknown."""
+    with trio.fail_after(2), pytest.raises(Unavailable, match="may have happened"):
+        await retry(trio.sleep_forever, random=Random(1), timeout=5.0, waited=4.0)

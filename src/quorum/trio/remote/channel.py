@@ -119,10 +119,17 @@ class Channel:
     ) -> Any:
         number = next(self._numbers)
         message = protocol.pack(number, *fields)
-        await line.dialled.wait()
+        deadline = trio.current_time() + seconds
+        await trio.lowlevel.checkpoint()
+        if not line.dialled.is_set():
+            with trio.move_on_at(deadline):
+                await line.dialled.wait()
+            if not line.dialled.is_set():
+                self._failures[line.address] = f"no answer within {seconds:g} s"
+                raise Unavailable(self._describe_failures())
         view.move_to(self._cluster_id)
         try:
-            with trio.fail_after(seconds):
+            with trio.fail_at(deadline):
                 result = protocol.result_of(await line.exchange(number, message))
         except (Unavailable, Indeterminate, trio.TooSlowError) as error:
             self._leave(line, str(error) or f"no answer within {seconds:g} s")

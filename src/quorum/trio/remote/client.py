@@ -292,7 +292,7 @@ async def connect(
         state_type: the type of the replicated object. It is needed only if generic classes contain
             more than plain values, as `Dict[str, Job]` does.
         tls: the client's certificate. It must name a member, or one of the servers' `Tls.clients`.
-        timeout: seconds after which a call makes no further attempt and raises `Unavailable`.
+        timeout: seconds after which a call raises `Unavailable`.
 
     Raises:
         ConfigError: there is no address, or one is invalid.

@@ -1,0 +1,117 @@
+"""A server whose disk hangs is not ready and refuses requests; every call ends at its timeout."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+
+import quorum
+from benchmarks.cluster import free_ports
+from quorum import Config, Members, MemoryNetwork, MemoryStorage, Unavailable
+from quorum.batteries import Counter
+from quorum.health import check
+
+NAMES = ("ann", "bob", "cem")
+
+
+class Volume(MemoryStorage):
+    """A storage whose writes hang on demand."""
+
+    hangs = False
+
+    def persist_nowait(self, order):
+        return not self.hangs and super().persist_nowait(order)
+
+    async def persist(self, batch):
+        while self.hangs:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        await super().persist(batch)
+
+
+@asynccontextmanager
+async def counters(make_link=None, **options):
+    """Yield three replicas and their disks, both with the leader first."""
+    disks = {name: Volume(members=Members(voters=NAMES)) for name in NAMES}
+    make_link = make_link or MemoryNetwork().link
+
+    async def serve(name, task_status):
+        parts = {"storage": disks[name], "links": make_link(name)}
+        async with quorum.open_replica(name, Counter(), **parts, **options) as counter:
+            task_status.started(counter)
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        replicas = [await nursery.start(serve, name) for name in NAMES]
+        for replica in replicas:
+            await replica.server.wait_leader()
+            await replica.do(Counter.add, 0)
+        replicas.sort(key=lambda replica: not replica.server.is_leader)
+        yield replicas, [disks[replica.server.id] for replica in replicas]
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
+async def test_a_stalled_server_refuses_requests_until_its_disk_answers(autojump_clock, sick):
+    """The others go on. A command that was in flight there is applied once."""
+    async with counters() as (replicas, disks), trio.open_nursery() as nursery:
+        server = replicas[sick].server
+        disks[sick].hangs = True
+        nursery.start_soon(replicas[sick].do, Counter.add, 1)
+        await trio.sleep(Config().disk_grace + 2)
+
+        assert "the disk has stalled" in check(server.statistics()).why
+        for request in (partial(server.propose, b""), server.read_barrier):
+            with trio.fail_after(1), pytest.raises(quorum.DiskStalled, match="nothing was written"):
+                await request()
+        assert 3 == await replicas[2].do(Counter.add, 2)
+
+        disks[sick].hangs = False
+        assert 3 == await replicas[sick].read(Counter.get)
+        assert check(server.statistics()).ready
+
+
+@pytest.mark.parametrize("seconds", [1.0, 3.0])
+@pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
+async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
+    """It may be shorter or longer than the time after which the disk counts as stalled."""
+    async with counters(timeout=seconds) as (replicas, disks):
+        disks[sick].hangs = True
+        with trio.fail_after(seconds + 0.1), pytest.raises(Unavailable) as caught:
+            await replicas[sick].do(Counter.add, 1)
+        assert not caught.value.never_happened
+        with trio.fail_after(seconds + 0.1), pytest.raises(Unavailable):
+            await replicas[sick].read(Counter.get)
+
+
+async def test_a_session_gives_up_an_attempt_that_never_ends(autojump_clock):
+    """`propose` is the user's function, which knows nothing of the timeout."""
+
+    async def propose(command):
+        await trio.sleep_forever()
+
+    with trio.fail_after(1.1), pytest.raises(Unavailable):
+        async with quorum.open_session(propose, timeout=1):
+            pass
+
+
+async def test_an_impatient_client_moves_on_from_a_stalled_server():
+    """Its caller cancels each call long before the client's own timeout."""
+    ports = dict(zip(NAMES, free_ports(3), strict=True))
+    at = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+    config = Config(heartbeat=0.03, election_timeout=0.3, disk_grace=0.3)
+
+    def link(name):
+        return quorum.TcpLinks(name, "test", listen=("127.0.0.1", ports[name]), addresses=at)
+
+    async with counters(link, config=config) as (replicas, disks):
+        servers = [at[replica.server.id] for replica in reversed(replicas)]
+        async with quorum.connect(servers, timeout=60) as client:
+            await client.do(Counter.add, 0)
+            disks[-1].hangs, total = True, 0
+            with trio.fail_after(10):
+                while not total:
+                    with trio.move_on_after(0.2):
+                        total = await client.do(Counter.add, 1)

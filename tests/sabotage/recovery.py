@@ -1,0 +1,121 @@
+"""Broken rules of restores, bootstraps beside a living cluster, readiness and stalled disks."""
+
+from __future__ import annotations
+
+from attrs import evolve
+
+from quorum.batteries import Leases, lock
+from quorum.core import membership, raft, readiness
+from quorum.machine.sessions import Sessions
+from quorum.machine.state_machine import tell_recovery
+from quorum.net.memory import MemoryLink
+from quorum.net.tcp import TcpLinks
+from quorum.trio import recovery, retry, server
+from quorum.trio.pending import Pending
+from quorum.trio.remote import channel
+from tests.sabotage.rows import Named, broken
+
+BACKUP = "tests/quorum/test_backup.py::test_"
+LOST = "tests/quorum/trio/test_lost_disks.py::test_"
+STALLED = "tests/quorum/trio/test_stalled_disk.py::test_"
+CLIENTS = Named(f"{BACKUP}clients_and_watchers_notice_a_restore_and_go_on")
+NUMBERS = Named(f"{BACKUP}two_restores_of_one_backup_use_no_number_twice")
+TIMEOUTS = Named(f"{STALLED}calls_end_at_their_timeout")
+
+
+@broken(Named(f"{BACKUP}old_servers_that_return_as_a_majority_do_not_touch_the_new_cluster"))
+def recovery_keeps_id(patch):
+    """A recovered cluster keeps its ID, so the old servers take it for their own."""
+    patch.setattr(recovery, "recovered_id", lambda old, _: old)
+
+
+@broken(NUMBERS)
+def restores_leap_alike(patch):
+    """Each restore of a backup begins at the same index."""
+    patch.setattr(recovery, "time_ns", lambda: 1 << 50)
+
+
+@broken(NUMBERS)
+def revisions_reused(patch):
+    """After a restore, revisions continue from those in the backup."""
+    patch.setattr(Leases, "_after_recovery", lambda *_: None)
+
+
+@broken(Named(f"{BACKUP}a_recovery_ends_sessions_and_tells_watchers"))
+def sessions_survive_recovery(patch):
+    """Sessions stay open, although their newest results may be lost."""
+    patch.setattr(Sessions, "after_recovery", lambda it, *at: tell_recovery(it.machine, *at))
+
+
+@broken(Named(f"{BACKUP}a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins"))
+def lock_granted_after_restore(patch):
+    """A restored cluster grants a lock at once, while a holder that it has forgotten runs."""
+    patch.setattr(lock, "_recovery_wait", lambda *_: 0.0)
+
+
+@broken(CLIENTS)
+def client_not_told(patch):
+    """A client moves to the restored cluster without an error."""
+    patch.setattr(channel.View, "move_to", lambda *_: None)
+
+
+@broken(CLIENTS)
+def client_returns_to_old_cluster(patch):
+    """A client that has used the restored cluster accepts the old servers again."""
+    patch.setattr(channel, "succeeds", lambda *_: True)
+
+
+@broken(
+    Named(f"{LOST}the_first_server_waits_for_its_cluster_behind_a_partition"),
+    Named(f"{LOST}the_first_server_asks_the_addresses_that_it_knows"),
+)
+def bootstrap_without_search(patch):
+    """The first server bootstraps with an empty disk, without looking for its cluster."""
+
+    async def find_nothing(*_):
+        return None
+
+    patch.setattr(MemoryLink, "find_cluster", find_nothing)
+    patch.setattr(TcpLinks, "find_cluster", find_nothing)
+
+
+@broken(Named(f"{LOST}disks_can_be_replaced_one_by_one_guided_by_readiness"))
+def ready_without_vote(patch):
+    """A server is ready as soon as it has the state, although its vote does not count yet."""
+    patch.setattr(readiness, "vote_counts", lambda _: True)
+
+
+@broken(Named(f"{STALLED}a_stalled_server_refuses_requests_until_its_disk_answers"))
+def stalled_server_serves(patch):
+    """A server with a stalled disk keeps accepting requests that it cannot complete."""
+    patch.setattr(raft, "withdraw", lambda _: None)
+
+
+@broken(TIMEOUTS)
+def first_attempt_without_timeout(patch):
+    """A request that is in the log waits for its result beyond the caller's timeout."""
+    patch.setattr(Pending, "_next_expiry", lambda _: float("inf"))
+
+
+@broken(Named("tests/quorum/trio/test_retry.py::test_a_late_attempt_is_cancelled_at_the_timeout"))
+def late_attempt_without_timeout(patch):
+    """An attempt that begins just before the timeout gets the whole time again."""
+    patch.setattr(retry, "within", lambda _, attempt: attempt())
+
+
+@broken(Named(f"{LOST}a_replaced_server_votes_until_its_successor_does"))
+def replaced_voter_leaves_first(patch):
+    """A replaced voter is removed before its successor has caught up."""
+    exchanged = server._exchanged
+
+    def sabotaged(members, old, new, address):
+        wanted = exchanged(members, old, new, address)
+        return evolve(wanted, voters={*wanted.voters} - {old})
+
+    patch.setattr(server, "_exchanged", sabotaged)
+
+
+@broken(Named(f"{LOST}a_removal_that_would_stop_the_cluster_is_refused"))
+def removal_needs_dead_voter(patch):
+    """Removes a healthy voter although the remaining ones have no living majority."""
+    patch.setattr(membership, "_can_count_majority", lambda *_: True)
