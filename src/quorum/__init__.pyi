@@ -23,6 +23,7 @@ from quorum.errors import ClusterRecovered as ClusterRecovered
 from quorum.errors import CommandFailed as CommandFailed
 from quorum.errors import ConfigError as ConfigError
 from quorum.errors import CorruptJournal as CorruptJournal
+from quorum.errors import DiskFull as DiskFull
 from quorum.errors import DiskStalled as DiskStalled
 from quorum.errors import Indeterminate as Indeterminate
 from quorum.errors import MachineFailed as MachineFailed

@@ -61,9 +61,14 @@ class Config:
             message is always allowed.
         uncommitted_bytes_max: payload bytes in the leader's log that no majority has stored. Above
             it, commands raise `Overloaded`, so that memory stays bounded without followers.
+        unapplied_bytes_max: memory for committed entries that the state machine has not applied
+            yet. Above it, commands raise `Overloaded`, and a follower takes no further entries. It
+            should exceed `snapshot_bytes`, which a restart applies again.
         command_bytes_max: size of one command. A larger one raises `ValueError`.
         pending_max: commands and reads that wait for a result at one server. Above it, further ones
             raise `Overloaded`.
+        pending_bytes_max: bytes of the commands at one server that the leader has not accepted or
+            refused yet. Above it, further ones raise `Overloaded`.
         snapshot_entries: entries that are applied between two snapshots.
         snapshot_bytes: payload bytes that are applied between two snapshots, if that happens first.
         tail_entries: entries that are kept before a snapshot, so that a follower that is a little
@@ -95,8 +100,10 @@ class Config:
     inflight_max: int = 16
     inflight_bytes_max: int = 16 << 20
     uncommitted_bytes_max: int = 64 << 20
+    unapplied_bytes_max: int = 512 << 20
     command_bytes_max: int = 8 << 20
     pending_max: int = 65536
+    pending_bytes_max: int = 128 << 20
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 256 << 20
     tail_entries: int = 10_000
@@ -154,8 +161,10 @@ _COUNTS = (
     "inflight_max",
     "inflight_bytes_max",
     "uncommitted_bytes_max",
+    "unapplied_bytes_max",
     "command_bytes_max",
     "pending_max",
+    "pending_bytes_max",
     "snapshot_entries",
     "snapshot_bytes",
     "catch_up_bytes_max",

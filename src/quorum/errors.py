@@ -23,6 +23,7 @@ QuorumError
 ├── ProtocolError            a peer sent invalid data; the connection is closed
 │   └── WrongCluster         a peer of another cluster, or of another protocol version
 └── StorageError             the node stops; what was acknowledged is on the other disks
+    ├── DiskFull             the log has no room, even after a snapshot; free some space
     ├── SnapshotFailed       one snapshot was not saved; the server continues
     ├── CorruptJournal       damage that no crash explains; nothing was changed
     └── WrongDirectory       the directory belongs to another server or cluster; not touched
@@ -178,6 +179,13 @@ class WrongCluster(ProtocolError):
 
 class StorageError(QuorumError):
     """A disk operation failed. The server acknowledges nothing more: repair it, then restart."""
+
+
+class DiskFull(StorageError):
+    """The disk has no room for a write to the log. Nothing was written, and the storage is usable.
+
+    The server then compacts its log and repeats the write. It stops only if that does not help.
+    """
 
 
 class SnapshotFailed(StorageError):

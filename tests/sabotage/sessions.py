@@ -93,3 +93,17 @@ def time_of_any_leader(patch):
         state.known_time = state.log.last_term, max(time, state.known_time[1])
 
     patch.setattr(clock, "learn", sabotaged)
+
+
+@broken(Named("tests/quorum/trio/test_byte_limits.py::test_all_replicas_cache_the_same_results"))
+def cache_freed_out_of_order(patch):
+    """Frees the room of acknowledged results before the earlier commands of the run are applied."""
+    flush = Sessions._flush
+
+    def sabotaged(sessions, entries, run, results):
+        for slot in filter(None, run.keep):
+            sessions._release(slot.dropped)
+            slot.dropped = ()
+        flush(sessions, entries, run, results)
+
+    patch.setattr(Sessions, "_flush", sabotaged)

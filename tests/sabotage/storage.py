@@ -144,3 +144,13 @@ def truncation_forgotten(patch):
 def snapshot_unchecked(patch):
     """The journal hands out a snapshot without comparing its checksum."""
     patch.setattr("zlib.crc32", lambda *_: 0)
+
+
+@broken(
+    Named(
+        "tests/quorum/trio/test_full_disk.py::test_a_snapshot_on_a_full_disk_replaces_the_whole_log"
+    )
+)
+def no_room_for_a_snapshot(patch):
+    """Lets the log use all of the disk."""
+    patch.setattr(JournalFiles, "_fill_reserve", lambda _: None)

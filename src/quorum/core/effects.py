@@ -37,7 +37,7 @@ class Refusal(Enum):
     DIFFERS = "the state of this server differs from that of the majority"
     """Its results would be wrong; ask another server."""
     OVERLOADED = "overloaded"
-    """Too many bytes wait for a majority (`Config.uncommitted_bytes_max`): back off."""
+    """Too many bytes wait for a majority or for the state machine: back off."""
     TRANSFERRING = "leadership is being handed over"
     """A leadership transfer takes at most one election timeout; retry after it."""
     CHANGE_PENDING = "a change of members is under way, or this leader has not committed yet"

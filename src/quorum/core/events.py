@@ -177,6 +177,8 @@ class Compacted:
     """A local snapshot at this mark is durable, so the log before it can be discarded (§7)."""
 
     mark: SnapshotMark
+    keep_tail: bool = True
+    """False if the disk is full, so that no entry before the snapshot is kept."""
 
 
 @frozen

@@ -218,7 +218,7 @@ class Log:
 
     def compact(self, mark: SnapshotMark, keep: int) -> None:
         """Adopt a local snapshot, and drop the entries that it covers except the last `keep`."""
-        assert self.mark.index < mark.index <= self.last_index, "a snapshot covers our entries"
+        assert self.mark.index <= mark.index <= self.last_index, "a snapshot covers our entries"
         first = max(self.first, mark.index + 1 - keep)
         base_term = self.term_at(first - 1)
         assert base_term is not None

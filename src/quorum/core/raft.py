@@ -223,7 +223,7 @@ class Raft:
             case Digested():
                 comparison.on_digested(state, event)
             case Compacted():
-                snapshots.on_compacted(state, event.mark)
+                snapshots.on_compacted(state, event.mark, keep_tail=event.keep_tail)
             case NotCompacted():
                 snapshots.on_not_compacted(state, event.mark)
             case SnapshotRequested():

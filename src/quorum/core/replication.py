@@ -57,6 +57,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     if message.commit > state.leader_commit:
         state.leader_commit = message.commit
     log, entries = state.log, message.entries
+    if state.commit > state.applied and entries.terms and state.is_backlogged:
+        return  # as if the message were lost (see `backlog`)
     if entries.first <= state.commit:
         # Skip committed entries: `screening` has compared them with this log.
         if entries.last < state.commit:

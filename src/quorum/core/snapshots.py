@@ -10,15 +10,13 @@ entries already.
 from __future__ import annotations
 
 from quorum.core import readiness
+from quorum.core.backlog import ENTRY_BYTES
 from quorum.core.effects import Restore, Snapshot, Trim
 from quorum.core.events import SnapshotArrived, SnapshotSent
 from quorum.core.messages import Index, InstallSnapshot, NodeId, SnapshotMark
 from quorum.core.progress import Mode
 from quorum.core.replication import follow
 from quorum.core.state import State
-
-ENTRY_BYTES = 64
-"""Memory that an entry needs besides its payload."""
 
 CATCH_UP_TIMEOUTS = 60
 """Election timeouts for which entries are kept for a silent follower: it may be busy restoring."""
@@ -90,11 +88,14 @@ def entries_needed(state: State, stop: Index, tail: int) -> int:
     return keep
 
 
-def on_compacted(state: State, mark: SnapshotMark) -> None:
+def on_compacted(state: State, mark: SnapshotMark, *, keep_tail: bool) -> None:
     """Our snapshot is durable: "discard the log up through lastIncludedIndex", but for a tail."""
     state.snapshotting = False
     log, config = state.log, state.config
-    if mark.index > log.mark.index:  # else the leader's snapshot was faster
+    if not keep_tail and mark.index >= log.mark.index:
+        log.compact(mark, 0)
+        state.out.append(Trim(mark, log.first, log.base_term))
+    elif mark.index > log.mark.index:  # else the leader's snapshot was faster
         stop = mark.index + 1
         keep = min(config.tail_entries, stop - log.first)
         while log.size(stop - keep, stop) > config.snapshot_bytes:

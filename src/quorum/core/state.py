@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field, frozen
 
 from quorum.config import Config
+from quorum.core.backlog import Backlog
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum.core.events import Tag
@@ -202,6 +203,7 @@ class State:
     quick_rounds: int = 0
     """Rounds that began within `Config.commit_delay` of the one before; a slow one halves it."""
     uncommitted_bytes: int = 0
+    backlog: Backlog = field(factory=Backlog)
     clock_base: int = 0
     clock_origin: float = 0.0
     transfer: Transfer | None = None
@@ -389,11 +391,18 @@ class State:
 
     @property
     def overloaded(self) -> bool:
-        """True if the uncommitted entries exceed `Config.uncommitted_bytes_max`."""
+        """True if too many entries wait for a majority, or for the state machine."""
         return (
             self.uncommitted_bytes >= self.config.uncommitted_bytes_max
             or self.log.last_index - self.commit >= UNCOMMITTED_ENTRIES_MAX
+            or self.is_backlogged
         )
+
+    @property
+    def is_backlogged(self) -> bool:
+        """True if the committed entries that are not applied exceed `unapplied_bytes_max`."""
+        size = self.backlog.size(self.log, self.applied, self.commit)
+        return size >= self.config.unapplied_bytes_max
 
     @property
     def is_handing_over(self) -> bool:

@@ -21,6 +21,9 @@ cluster time (see `Entries.stamps`). If the table is full, opening a session evi
 recently active one. All replicas see the same timestamps, so they end the same sessions at the same
 entry. A command of an ended session is always refused, because it could be a duplicate.
 
+**Memory.** Large results share `CACHE_BYTES_MAX`. One that does not fit still reaches its caller,
+but a repetition of its command gets a `WithoutResult`.
+
 **Runs.** Consecutive new commands go to the wrapped machine in one call. Any other entry, such as a
 duplicate or a keepalive, ends the run. A command without a session header passes through unchanged.
 `benchmarks/sessions.py` measures about 2 µs for a command in a session, 0.05 µs for one without.
@@ -72,12 +75,30 @@ FORGOTTEN: Final = Failed(
 RESULT_BYTES_MIN: Final = 1024
 """The space needed for the placeholder of a result that cannot be cached."""
 
+CACHE_BYTES_MAX: Final = 64 << 20
+"""The size of all large results in the table. It decides what is stored, so it must not change."""
+
+SMALL_RESULT_BYTES: Final = 128
+"""Results up to this size are always stored, since a placeholder would be no smaller."""
+
+_NOT_CACHED: Final = encode(
+    WithoutResult("the command was applied, but there was no room to keep its result: read it"),
+    bytes_max=SMALL_RESULT_BYTES,
+)
+
 
 @define(eq=False)
 class _ResultSlot:
     """The cached, encoded result of a command; empty until the command is applied."""
 
     data: bytes = b""
+    dropped: Sequence[_ResultSlot] = ()
+    """Until the command is applied: the slots that were dropped since the command before it."""
+
+    @property
+    def charge(self) -> int:
+        """The bytes that count towards `CACHE_BYTES_MAX`."""
+        return len(self.data) if len(self.data) > SMALL_RESULT_BYTES else 0
 
     def recall(self) -> Any:
         return decode(self.data)
@@ -99,12 +120,10 @@ class _Session:
         """The session ends as soon as the cluster clock is past this."""
         return self.heard + self.ttl_ms
 
-    def acknowledge(self, below: int) -> None:
-        """Forget the results of all numbers before this."""
-        if below > self.below:
-            self.below = below
-            for sequence in [known for known in self.results if known < below]:
-                del self.results[sequence]
+    def acknowledge(self, below: int) -> list[_ResultSlot]:
+        """Forget the results of all numbers before this, and return them."""
+        self.below = below
+        return [self.results.pop(each) for each in [each for each in self.results if each < below]]
 
 
 @define(eq=False)
@@ -125,8 +144,8 @@ class Sessions:
 
     The limits decide what is remembered and what is refused, so they are part of the replicated
     state: the same on every server, for the life of the cluster. A snapshot with other limits is
-    refused. At most `sessions_max * window_max * result_bytes_max` bytes are remembered;
-    acknowledgements from clients keep the usual size far lower.
+    refused. At most `CACHE_BYTES_MAX` of large results are remembered, and `window_max` small ones
+    for each session; acknowledgements from clients keep the usual size far lower.
 
     A result of a command in a session must be a plain value: None, bool, int, float, str, bytes,
     `Failed`, or a list, tuple or dict of them. Any other result, and any that is too large, is
@@ -173,6 +192,10 @@ class Sessions:
         """Sessions by ID, least recently active first."""
         self._deadlines: list[tuple[int, int]] = []
         """A heap of (time, session ID). A session expires at that time or later."""
+        self._cached_bytes = 0
+        self._dropped: list[_ResultSlot] = []
+        """Slots that have left the table, but still count. A run's requests are handled before its
+        commands are applied, and the count must follow the log's order, wherever runs begin."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -192,6 +215,7 @@ class Sessions:
         """See `NoticesRecovery`. All sessions end, because their newest results may be lost."""
         self._sessions.clear()
         self._deadlines.clear()
+        self._cached_bytes = 0
         tell_recovery(self.machine, index, stamp)
 
     def migrate(self, version: int) -> None:
@@ -221,6 +245,8 @@ class Sessions:
             results = self.machine.apply(entries)
         if entries.stamps:
             self._advance(entries.stamps[-1])
+        self._release(self._dropped)
+        self._dropped = []
         return results
 
     def snapshot(self) -> SnapshotData:
@@ -281,6 +307,8 @@ class Sessions:
         for row in image.rows:
             results = {number: _ResultSlot(data) for number, data in row.results}
             self._sessions[row.id] = _Session(row.ttl_ms, row.heard, row.below, results)
+        slots = (slot for session in self._sessions.values() for slot in session.results.values())
+        self._cached_bytes = sum(slot.charge for slot in slots)
         self._list_deadlines()
 
     # Runs of commands.
@@ -326,12 +354,29 @@ class Sessions:
         run.keep.clear()
 
     def _remember(self, kept: _ResultSlot, answer: Any) -> Any:
+        if kept.dropped:
+            self._release(kept.dropped)
+            kept.dropped = ()
         try:
             kept.data = encode(answer, bytes_max=self._limits.result_bytes_max)
         except ValueError as error:
             answer = _replacement(answer, error)
             kept.data = encode(answer, bytes_max=self._limits.result_bytes_max)
+        if len(kept.data) > SMALL_RESULT_BYTES:
+            if self._cached_bytes and self._cached_bytes + kept.charge > CACHE_BYTES_MAX:
+                kept.data = _NOT_CACHED
+            self._cached_bytes += kept.charge
         return answer
+
+    def _release(self, slots: Sequence[_ResultSlot]) -> None:
+        if self._cached_bytes:
+            self._cached_bytes -= sum(slot.charge for slot in slots)
+
+    def _end(self, key: int) -> None:
+        """Remove a session, if it exists."""
+        session = self._sessions.pop(key, None)
+        if session is not None:
+            self._dropped += session.results.values()
 
     # One request.
 
@@ -344,14 +389,15 @@ class Sessions:
         if request is Request.OPEN:
             return self._open(index, parse_ttl(envelope))
         if request is Request.CLOSE:
-            self._sessions.pop(key, None)
+            self._end(key)
             return _nothing
         session = self._sessions.get(key)
         if session is None:
             return _expired
         session.heard = self._clock
         self._sessions.move_to_end(key)
-        session.acknowledge(below)
+        if below > session.below:
+            self._dropped += session.acknowledge(below)
         if request is Request.KEEP_ALIVE:
             return _nothing
         return self._command(session, sequence)
@@ -369,11 +415,13 @@ class Sessions:
             reason = f"command {sequence} is outside the window of {window} from {session.below}"
             return partial(Failed, f"{reason}; nothing was applied: wait for earlier results")
         kept = session.results[sequence] = _ResultSlot()
+        if self._dropped:
+            kept.dropped, self._dropped = self._dropped, []
         return kept
 
     def _open(self, index: Index, ttl_ms: int) -> _DirectReply:
         if len(self._sessions) == self._limits.sessions_max:
-            self._sessions.popitem(last=False)
+            self._end(next(iter(self._sessions)))
         ttl_ms = min(ttl_ms or self._limits.ttl_ms, self._limits.ttl_ms)
         self._sessions[index] = _Session(ttl_ms, self._clock)
         heappush(self._deadlines, (self._clock + ttl_ms, index))
@@ -392,7 +440,7 @@ class Sessions:
             if session is not None and session.deadline >= self._clock:
                 heapreplace(deadlines, (session.deadline, key))
             else:
-                self._sessions.pop(key, None)
+                self._end(key)
                 heappop(deadlines)
 
     def _list_deadlines(self) -> None:

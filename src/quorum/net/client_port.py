@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from logging import WARNING
+from operator import attrgetter
 from typing import TypeAlias
 
 import trio
@@ -44,6 +45,10 @@ stays below the 1,024 files that a process may usually open, so the journal can 
 BODY_BYTES_MAX = 16 << 20
 """Size of a request or a reply."""
 
+BUFFER_BYTES_MAX = 128 << 20
+"""Incomplete requests and unsent replies of all connections. Above it, those that hold most are
+closed, and their clients repeat their calls."""
+
 Serve: TypeAlias = Callable[[Connection, tuple[str, ...] | None], Awaitable[None]]
 """Serves one client. It gets the names in the client's certificate, and must check that one belongs
 to a member. It gets None if the client is already authorized."""
@@ -57,6 +62,9 @@ class ClientPort:
         """None while the server accepts no clients."""
         self._server, self._tls = server, tls
         self._undecided = self._clients = 0
+        self._connections: set[Connection] = set()
+        self._growth = 0
+        """Bytes that were added to buffers since they were last measured."""
 
     async def take(self, raw: trio.SocketStream) -> bool:
         """Serve a client's connection to its end. Return False, and read nothing, for any other."""
@@ -101,8 +109,29 @@ class ClientPort:
                 stream = await self._tls.accept_client(raw)
                 if set(self._tls.clients).isdisjoint(certificate_names(stream)):
                     names = certificate_names(stream)
-        async with keep_alive(stream) as connection:
-            await serve(connection, names)
+        async with keep_alive(stream, self._limit_buffers) as connection:
+            self._connections.add(connection)
+            try:
+                await serve(connection, names)
+            finally:
+                self._connections.discard(connection)
+
+    def _limit_buffers(self, growth: int) -> None:
+        """Close the connections with the largest buffers while all of them hold too much."""
+        self._growth += growth
+        if self._growth < BUFFER_BYTES_MAX // 64:
+            return
+        self._growth = 0
+        by_size = sorted(self._connections, key=attrgetter("buffered"))
+        total = sum(each.buffered for each in by_size)
+        while total > BUFFER_BYTES_MAX:
+            largest = by_size.pop()
+            total -= largest.buffered
+            self._connections.discard(largest)
+            largest.scope.cancel()
+            text = "%(server)s closes the connection from a client: %(error)s"
+            why = f"the buffers of all clients exceed {BUFFER_BYTES_MAX} bytes"
+            log_event(WARNING, "client_refused", text, server=self._server, error=why)
 
 
 async def introduce(raw: trio.SocketStream, tls: Tls | None, name: str) -> Stream:
@@ -116,7 +145,9 @@ async def introduce(raw: trio.SocketStream, tls: Tls | None, name: str) -> Strea
 
 
 @asynccontextmanager
-async def keep_alive(stream: Stream) -> AsyncIterator[Connection]:
+async def keep_alive(
+    stream: Stream, buffers_grew: Callable[[int], None] = lambda _: None
+) -> AsyncIterator[Connection]:
     """Exchange keepalives during the block; raise ConnectionError if the other end is silent."""
 
     async def check() -> None:
@@ -125,7 +156,9 @@ async def keep_alive(stream: Stream) -> AsyncIterator[Connection]:
             connection.check()
 
     async with background_tasks() as nursery:
-        connection = Connection(stream, FrameReader(limit=BODY_BYTES_MAX), nursery)
+        connection = Connection(
+            stream, FrameReader(limit=BODY_BYTES_MAX), nursery, buffers_grew=buffers_grew
+        )
         nursery.start_soon(check)
         with connection.scope:
             yield connection

@@ -74,7 +74,7 @@ class Connection:
     """A connection after its handshake; its sending task runs in the nursery.
 
     `part_received` is called while a large message is on its way in either direction, at most once
-    in `notice_seconds`.
+    in `notice_seconds`. `buffers_grew` is called with the bytes that `buffered` has gained.
     """
 
     def __init__(
@@ -85,6 +85,7 @@ class Connection:
         *,
         part_received: Callable[[], None] = lambda: None,
         notice_seconds: float = 0.05,
+        buffers_grew: Callable[[int], None] = lambda _: None,
     ) -> None:
         self.scope = trio.CancelScope()
         """`check` cancels what runs in it when the connection is broken."""
@@ -94,22 +95,31 @@ class Connection:
         self._part_received = part_received
         self._notice_seconds = notice_seconds
         self._next_notice = 0.0
+        self._buffers_grew = buffers_grew
         self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
+        self._draining_bytes = 0
         self._senders = trio.lowlevel.ParkingLot()
         self._has_sent = self._has_received = True  # since the last check
         self._silent_checks = 0
+
+    @property
+    def buffered(self) -> int:
+        """The bytes of an incomplete incoming frame, and of the frames that wait to be sent."""
+        return self._reader.buffered + self._outbox_bytes + self._draining_bytes
 
     def send(self, frames: Sequence[bytes]) -> None:
         """Send frames now, as far as the kernel takes them, and the rest as soon as it does."""
         self._has_sent = True
         if self._draining:
             self._outbox.extend(frames)
-            self._outbox_bytes += sum(map(len, frames))
+            size = sum(map(len, frames))
+            self._outbox_bytes += size
             while self._outbox_bytes > OUTBOX_BYTES_MAX:
                 self._outbox_bytes -= len(self._outbox.popleft())
+            self._buffers_grew(size)
             return
         data = frames[0] if len(frames) == 1 else b"".join(frames)
         sent = 0
@@ -121,7 +131,8 @@ class Connection:
             except OSError:
                 return  # the connection is broken: `receive` will raise
         if sent < len(data):
-            self._draining = True
+            self._draining, self._draining_bytes = True, len(data)
+            self._buffers_grew(len(data))
             self._nursery.start_soon(self._drain, memoryview(data)[sent:])
 
     async def wait_room(self, size: int) -> None:
@@ -151,6 +162,7 @@ class Connection:
             bodies = self._reader.feed(data)
             if not bodies:
                 if self._reader.buffered:
+                    self._buffers_grew(len(data))
                     self._acknowledge_part()
                 continue
             if RECEIVING in bodies:
@@ -182,12 +194,13 @@ class Connection:
             while data:
                 await self._stream.send_all(data)
                 data = b"".join(self._outbox)
+                self._draining_bytes = len(data)
                 self._clear_outbox()
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             pass  # the connection is broken: `receive` will raise
         finally:
             self._clear_outbox()
-        self._draining = False
+        self._draining, self._draining_bytes = False, 0
 
     def _clear_outbox(self) -> None:
         self._outbox.clear()

@@ -105,7 +105,8 @@ class Storage(Protocol):
         """Make a batch of `Persist` effects durable before returning, with one write and one sync.
 
         After an error no later call may succeed: a failed sync may have dropped data that a second
-        sync would report as written.
+        sync would report as written. The exception is `DiskFull`, which says that the batch can be
+        repeated after a trim. While an optional attribute `is_full` is true, a trim keeps no tail.
         """
         ...
 

@@ -3,6 +3,7 @@
     lock                     locked while a server uses the directory
     journal-0000000007       segments of the journal; see `quorum.storage.record_format`
     snapshot-<index>-<term>  see `quorum.storage.snapshot_file`
+    reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     *.new                    unfinished files; each gets its final name when it is complete
     damaged-1/               files that `quorum.replace` has set aside; the server ignores them
     before-recovery-1/       a copy that `quorum.recover` has made; the same
@@ -14,7 +15,8 @@ longer needs are deleted. So besides the log and the snapshot in force, a direct
 
     - older entries of one segment (`SEGMENT_BYTES`, or one snapshot interval if that is less),
     - `SPARE_SNAPSHOTS_MAX` other snapshots,
-    - `FILL_BYTES` of reserved space.
+    - `FILL_BYTES` of reserved space in the last segment,
+    - the reserve: `RESERVE_FILLS` times as much, and a quarter more than the largest snapshot.
 
 The order of operations matters in three places. A segment gets its name only when its opening is
 durable. The segment before is cut to its end only after that. Old segments are deleted one by one,
@@ -23,8 +25,10 @@ beginning with the oldest, so that a crash never leaves a gap.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from functools import partial
 from itertools import count
 from logging import WARNING
 from pathlib import Path
@@ -35,7 +39,7 @@ from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.log import Log
 from quorum.core.messages import Kind, Members, NodeId, SnapshotMark
-from quorum.errors import AlreadyFounded, StorageError
+from quorum.errors import AlreadyFounded, DiskFull, StorageError
 from quorum.log import log_event
 from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.storage.disk import Disk, File, Lock
@@ -43,6 +47,7 @@ from quorum.storage.record_bodies import Opening, pack_opening, pack_trim, pack_
 from quorum.storage.record_format import FRAME_SIZE, ChainEnd, pack_record
 from quorum.storage.recovery import Recovery, Segment, SegmentSummary, corrupt, recover
 from quorum.storage.replay import Outline
+from quorum.storage.reserve import Reserve
 from quorum.storage.segment_writer import NO_SPACE, SegmentWriter
 from quorum.storage.snapshot_file import (
     Draft,
@@ -62,6 +67,9 @@ segments can be deleted, and a restart reads all that are left."""
 
 FILL_BYTES = 1 << 20
 """Zeros that are written ahead at a time. Client commands cannot use the last quarter of them."""
+
+RESERVE_FILLS = 4
+"""The least size of the reserve, in units of `FILL_BYTES`: room for a segment and a small state."""
 
 _TEMPORARY = ".new"
 
@@ -113,7 +121,10 @@ def unused_folder(disk: Disk, directory: Path, purpose: str) -> Path:
 
 
 class JournalFiles:
-    """An open data directory. After an error in `persist` or `trim` it must not be used."""
+    """An open data directory. After an error in `persist` or `trim` it must not be used.
+
+    The exception is `DiskFull`.
+    """
 
     def __init__(
         self, layout: Layout, outline: Outline, disk: Disk, *, founding: Members | None = None
@@ -124,6 +135,7 @@ class JournalFiles:
         """
         self._layout, self._outline, self._disk = layout, outline, disk
         self._founding, self._founded = founding, outline.mark.members
+        self.reserve = Reserve(disk, layout.directory)
         self._lock: Lock | None = None
         self._writer: SegmentWriter | None = None
         self._segments: list[SegmentSummary] = []
@@ -145,6 +157,7 @@ class JournalFiles:
             self._check_founding(recovery.founded, recovered)
             report = Report(len(recovery.segments), recovery.records, recovery.dropped)
             self._begin(recovery)
+            self._fill_reserve()
         except BaseException:
             self.close()
             raise
@@ -168,8 +181,11 @@ class JournalFiles:
                 resets = True
             if order.entries is not None and Kind.COMMAND in order.entries.kinds:
                 commands = True
+        body = pack_write(batch)
+        self._make_room(body, may_use_reserve=not commands)
+        for order in batch:
             self._outline.persist(order)
-        seconds = self._open_writer.append(pack_write(batch), may_use_reserve=not commands)
+        seconds = self._open_writer.append(body, may_use_reserve=not commands)
         if resets:
             self._turn()
             self.delete_unneeded()
@@ -185,6 +201,7 @@ class JournalFiles:
         self._check_saved(order.mark)
         self._outline.trim(order)
         body = [pack_trim(order, term=self._outline.term, vote=self._outline.vote)]
+        self.reserve.spend(partial(self._open_writer.make_room, body, may_use_reserve=True))
         self._open_writer.append(body, may_use_reserve=True)
         self._turn()
         return True
@@ -192,7 +209,8 @@ class JournalFiles:
     def delete_unneeded(self) -> None:
         """Delete segments and snapshots that the state no longer needs. Any thread may call this.
 
-        A segment can go when the next one was opened with only trimmed entries before it.
+        A segment can go when the next one was opened with only trimmed entries before it. The
+        reserve gets the first of the freed space.
         """
         while len(self._segments) > 1 and self._segments[1].last < self._outline.first:
             self._delete(segment_name(self._segments.pop(0).number))
@@ -200,6 +218,7 @@ class JournalFiles:
             place = parse_snapshot_name(name)
             if place is not None and place[0] < self._outline.mark.index:
                 self._delete(name)
+        self._fill_reserve()
 
     def save_snapshot(self, mark: SnapshotMark, chunks: Iterable[bytes]) -> None:
         """Make a snapshot durable; it replaces one with the same mark. Any thread may call this.
@@ -217,7 +236,8 @@ class JournalFiles:
     def draft_snapshot(self, mark: SnapshotMark) -> Draft:
         """Begin a snapshot that exists only when it is saved. Any thread may call this."""
         name = f"{snapshot_name(mark)}.{next(self._serial)}{_TEMPORARY}"
-        return Draft(self._disk, self._layout.directory / name, mark, sync=self._layout.sync)
+        path, sync = self._layout.directory / name, self._layout.sync
+        return Draft(self._disk, path, mark, sync=sync, attempt=self.reserve.spend)
 
     def save_draft(self, draft: Draft) -> None:
         """Make a complete snapshot durable. Any thread may call this."""
@@ -322,12 +342,33 @@ class JournalFiles:
         assert self._writer is not None, "the journal is open"
         return self._writer
 
+    def _make_room(self, body: Sequence[bytes], *, may_use_reserve: bool) -> None:
+        try:
+            self._open_writer.make_room(body, may_use_reserve=may_use_reserve)
+        except OSError as error:
+            if error.errno not in NO_SPACE:
+                raise
+            self.reserve.is_needed = True
+            raise DiskFull(
+                f"no space is left for {self._layout.directory}. This server acknowledges nothing "
+                "more; what it acknowledged is safe. Free some space, then restart it"
+            ) from error
+
+    def _fill_reserve(self) -> None:
+        """Keep room for the next segment and snapshot. A journal without syncs reserves nothing."""
+        layout, size = self._layout, 0
+        if layout.sync:
+            path = layout.directory / snapshot_name(self._outline.mark)
+            with suppress(FileNotFoundError), closing(self._disk.open(path)) as snapshot:
+                size = snapshot.size
+            self.reserve.fill(RESERVE_FILLS * layout.fill_bytes + size + size // 4)
+
     def _turn(self) -> None:
         """Begin a new segment, if entries that are no longer needed fill much of the last one."""
         if self._open_writer.offset >= min(TURN_BYTES, self._layout.segment_bytes):
-            self._open_segment()
+            self._open_segment(attempt=self.reserve.spend)
 
-    def _open_segment(self) -> None:
+    def _open_segment(self, attempt: Callable[[Callable[[], File]], File] = operator.call) -> None:
         """Begin the next segment; on a full disk go on with the last one."""
         layout, before = self._layout, self._writer
         number = self._segments[-1].number + 1 if self._segments else 1
@@ -338,7 +379,7 @@ class JournalFiles:
         path = layout.directory / segment_name(number)
         temporary = path.with_name(path.name + _TEMPORARY)
         try:
-            file = self._create(temporary, record + bytes(fill_bytes))
+            file = attempt(partial(self._create, temporary, record + bytes(fill_bytes)))
         except OSError as error:
             if before is not None and error.errno in NO_SPACE:
                 return

@@ -27,6 +27,7 @@ from quorum.errors import (
     AlreadyFounded,
     ConfigError,
     CorruptJournal,
+    DiskFull,
     SnapshotFailed,
     StorageError,
     WrongDirectory,
@@ -120,7 +121,8 @@ class JournalIncoming:
 class JournalStorage:
     """Keeps a server's state in a directory. Use one object for one run: load, ..., close.
 
-    Errors are `StorageError`s and final, except `SnapshotFailed` and those of `open_snapshot`.
+    Errors are `StorageError`s and final, except `DiskFull`, `SnapshotFailed` and those of
+    `open_snapshot`.
     """
 
     def __init__(
@@ -149,7 +151,8 @@ class JournalStorage:
                 will be added to a running cluster.
             sync: False makes writes faster, and a power cut may then lose or damage the journal.
             segment_bytes: the journal begins a new file after so many bytes.
-            fill_bytes: disk space that is reserved at a time.
+            fill_bytes: disk space that is reserved for the log at a time. Four times as much, and
+                the size of a snapshot, are kept for compacting the log when the disk is full.
             disk: a simulated disk, for tests.
             in_thread: False makes all calls block the event loop, for tests with a simulated disk.
             random: draws the server ID of an empty directory; None: the operating system does.
@@ -182,6 +185,11 @@ class JournalStorage:
         """A write that `persist_nowait` began and did not wait for."""
         self._seconds, self._writes = 2 * SHORT_SECONDS, 0
 
+    @property
+    def is_full(self) -> bool:
+        """True if a write has found the disk full since the last trim; see `Storage.persist`."""
+        return self._files.reserve.is_needed
+
     async def load(self) -> Recovered:
         """See `Storage.load`. Also raises `WrongDirectory`, and StorageError if it is in use."""
         recovered, self.report = await self._call(self._files.load)
@@ -193,6 +201,12 @@ class JournalStorage:
         if self._jobs or self._started is not None:
             return False
         self._check_open()
+        try:
+            return self._write_now(order)
+        except DiskFull:
+            return False  # `persist` reports it
+
+    def _write_now(self, order: Persist) -> bool:
         call = partial(self._guard, lambda: self._persist((order,)))
         if not self._is_threaded:
             call()
@@ -311,8 +325,8 @@ class JournalStorage:
         """Run a call; after an error that may have changed something, accept no more calls."""
         try:
             return call()
-        except (AlreadyFounded, CorruptJournal, WrongDirectory):
-            raise  # nothing was changed, and nothing is open
+        except (AlreadyFounded, CorruptJournal, DiskFull, WrongDirectory):
+            raise  # nothing was changed
         except Exception as error:
             raise self._fail(error) from error
         except BaseException:

@@ -37,6 +37,8 @@ class SegmentWriter:
         self.chain_end = chain_end
         self._file = file
         self._file_size = file_size
+        """The size of the file at its last sync."""
+        self._zeros_end = file_size
         self._fill_bytes = fill_bytes
 
     @classmethod
@@ -76,31 +78,32 @@ class SegmentWriter:
         Raise OSError if it failed. On a full disk only a record that may use the reserved space can
         still be written, as long as this space lasts.
         """
-        stop = self.offset + FRAME_SIZE + sum(map(len, body))
-        file_size = self._reserve(stop, may_use_reserve=may_use_reserve)
+        stop = self.make_room(body, may_use_reserve=may_use_reserve)
         record, chain_end = pack_record(body, self.chain_end, file_size=self._file_size)
         began = perf_counter()
         self._file.write_at(record, self.offset)
         if self._fill_bytes:
             self._file.sync()
         seconds = perf_counter() - began
-        self.offset, self.chain_end, self._file_size = stop, chain_end, file_size
+        self.offset, self.chain_end, self._file_size = stop, chain_end, self._zeros_end
         return seconds
 
-    def _reserve(self, stop: int, *, may_use_reserve: bool) -> int:
-        """Write zeros after `stop` if there are too few; return the new size of the file."""
-        if not self._fill_bytes:
-            return stop
+    def make_room(self, body: Sequence[bytes], *, may_use_reserve: bool) -> int:
+        """Write zeros if there are too few for this record; return where the record will end.
+
+        If the disk is full, the journal is unchanged and this writer can still be used.
+        """
+        stop = self.offset + FRAME_SIZE + sum(map(len, body))
         reserve = self._fill_bytes // 4
-        if stop + reserve <= self._file_size:
-            return self._file_size
-        # A large record extends the file itself, and only the reserve must follow it.
-        start = max(self._file_size, stop)
-        zeros = reserve if stop - self.offset > reserve else self._fill_bytes
-        try:
-            self._file.write_at(bytes(zeros), start)
-        except OSError as error:
-            if error.errno in NO_SPACE and may_use_reserve and stop <= self._file_size:
-                return self._file_size
-            raise
-        return start + zeros
+        if not self._fill_bytes:
+            self._zeros_end = stop
+        elif stop + reserve > self._zeros_end:
+            after = reserve if stop - self.offset > reserve else self._fill_bytes
+            end = max(self._zeros_end, stop) + after
+            try:
+                self._file.write_at(bytes(end - self._zeros_end), self._zeros_end)
+                self._zeros_end = end
+            except OSError as error:
+                if not (error.errno in NO_SPACE and may_use_reserve and stop <= self._zeros_end):
+                    raise
+        return stop

@@ -9,12 +9,15 @@ known only at the end, so the header is written last. The size of the header is 
 
 from __future__ import annotations
 
+import operator
 import re
 import struct
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from attrs import frozen
 
@@ -114,19 +117,29 @@ class SnapshotFile:
 class Draft:
     """A snapshot that is being written, under a temporary name."""
 
-    def __init__(self, disk: Disk, path: Path, mark: SnapshotMark, *, sync: bool) -> None:
+    def __init__(
+        self,
+        disk: Disk,
+        path: Path,
+        mark: SnapshotMark,
+        *,
+        sync: bool,
+        attempt: Callable[[Callable[[], Any]], Any] = operator.call,
+    ) -> None:
+        """Create the file. `attempt` performs each write, and may repeat it (`Reserve.spend`)."""
+        self._attempt = attempt
         self.size = 0
         """Bytes of data that were written."""
         self._disk, self._path, self._mark, self._sync = disk, path, mark, sync
         self._start = snapshot_head_size(mark)
         self._checksum = self._synced = 0
-        self._file: File | None = disk.create(path)
+        self._file: File | None = attempt(partial(disk.create, path))
         self._saved = False
 
     def write(self, data: bytes) -> None:
         """Add the next bytes."""
         assert self._file is not None, "a discarded draft cannot be written"
-        self._file.write_at(data, self._start + self.size)
+        self._attempt(partial(self._file.write_at, data, self._start + self.size))
         self.size += len(data)
         self._checksum = zlib.crc32(data, self._checksum)
         if self.size - self._synced >= SNAPSHOT_SYNC_BYTES and self._sync:
@@ -136,7 +149,8 @@ class Draft:
     def save(self, name: str = "") -> None:
         """Make the snapshot durable, by default under its mark's name; it replaces that file."""
         assert self._file is not None, "a discarded draft cannot be saved"
-        self._file.write_at(pack_snapshot_head(self._mark, self.size, self._checksum), 0)
+        head = pack_snapshot_head(self._mark, self.size, self._checksum)
+        self._attempt(partial(self._file.write_at, head, 0))
         name = name or snapshot_name(self._mark)
         finish(self._disk, self._file, self._path, name, sync=self._sync)
         self._saved = True

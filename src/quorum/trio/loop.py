@@ -8,6 +8,7 @@ receives its event in another step of the same turn.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from logging import ERROR, INFO, WARNING
 from typing import assert_never
 
@@ -56,6 +57,7 @@ from quorum.storage import IncomingSnapshot, Storage
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
 from quorum.trio.digest_taker import DigestTaker
+from quorum.trio.full_disk import compact_log
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
@@ -113,7 +115,8 @@ class Loop:
         """True if the loop sleeps and has not failed, so that a message can be handled inline."""
         self._now = trio.lowlevel.current_clock().current_time
         self._last_leader: NodeId | None = None
-        self._writer = StorageWriter(storage, self._deliver)
+        compact = partial(compact_log, core, self.applier, self.snapshots, config)
+        self._writer = StorageWriter(storage, self._deliver, compact)
         self._sender = SnapshotSender(
             self.id, storage, links, self.snapshots, self.inbox, self.counters
         )

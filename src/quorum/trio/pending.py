@@ -71,6 +71,8 @@ class Pending:
         self._tags = count(1)
         self._waiting = 0
         self._waiting_max = config.pending_max
+        self._bytes = 0
+        """The size of the commands that are gathered or asked."""
         self._gathered: list[Group] = []
         self._new_reads: dict[tuple[bool, float], SharedWaiter] = {}
         """Reads that the core has not seen yet. Only these may be joined by further callers."""
@@ -325,7 +327,14 @@ class Pending:
             )
         if self._waiting >= self._waiting_max:
             self._reject()
+        if self._bytes >= self._config.pending_bytes_max:
+            self.raise_if_closed()
+            raise Overloaded(
+                f"commands of {self._bytes} bytes wait for the leader here (pending_bytes_max); "
+                f"nothing was written: back off, then retry"
+            )
         self._waiting += 1
+        self._bytes += size
         if self._gathered:
             group = self._gathered[-1]
             if (
@@ -354,7 +363,9 @@ class Pending:
 
     def _take(self, tag: Tag) -> Group:
         """Remove and return a group; an empty one if `close` or `expire` has settled it already."""
-        return self._asked.pop(tag, None) or Group()
+        group = self._asked.pop(tag, None) or Group()
+        self._bytes -= group.size
+        return group
 
     def _take_read(self, tag: Tag) -> SharedWaiter:
         waiter = self._reads.pop(tag)

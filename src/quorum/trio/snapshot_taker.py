@@ -146,7 +146,7 @@ class SnapshotTaker:
             return
         self._pause = RETRY_SECONDS_MIN
         self._counters.snapshots_taken += 1
-        self._inbox.put(Compacted(mark))
+        self._inbox.put(Compacted(mark, keep_tail=not getattr(self._storage, "is_full", False)))
         while self._served:
             self._served.pop().settle(mark.index)
 

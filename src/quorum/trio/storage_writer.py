@@ -7,19 +7,32 @@ single proposal costs no task switch.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Persisted
+from quorum.errors import DiskFull
 from quorum.storage import Storage
+
+COMPACTIONS_MAX = 2
+"""Snapshots that are taken to make room for one write, before the server stops."""
 
 
 class StorageWriter:
     """Performs the `Persist` and `Trim` effects for one storage."""
 
-    def __init__(self, storage: Storage, deliver: Callable[[Sequence[Persisted]], None]) -> None:
+    def __init__(
+        self,
+        storage: Storage,
+        deliver: Callable[[Sequence[Persisted]], None],
+        compact_log: Callable[[DiskFull], Awaitable[None]],
+    ) -> None:
+        self._compact_log = compact_log
+        self._trimmed = trio.Event()
+        """Set while no trim is ordered or under way."""
+        self._trimmed.set()
         self._storage = storage
         self._deliver = deliver
         self._persists: list[Persist] = []
@@ -40,6 +53,8 @@ class StorageWriter:
     def trim(self, order: Trim) -> None:
         """Schedule the deletion of compacted data; a newer trim replaces a pending one."""
         self._trim = order
+        if self._trimmed.is_set():
+            self._trimmed = trio.Event()
         self._trim_ordered.set()
 
     async def run(self) -> None:
@@ -50,10 +65,20 @@ class StorageWriter:
                 await self._persist_ordered.wait()
                 while self._persists:
                     batch, self._persists = self._persists, []
-                    await self._storage.persist(batch)
+                    await self._persist(batch)
                     self._deliver((Persisted(batch[-1].ticket),))
                 self._persist_ordered = trio.Event()
                 self._is_writing = False
+
+    async def _persist(self, batch: Sequence[Persist]) -> None:
+        """Write a batch. If the disk is full, compact the log first."""
+        for _ in range(COMPACTIONS_MAX):
+            try:
+                return await self._storage.persist(batch)
+            except DiskFull as full:
+                await self._compact_log(full)
+                await self._trimmed.wait()
+        return await self._storage.persist(batch)
 
     async def _run_trims(self) -> None:
         """Perform trims in a separate task, so that deleting files does not delay writes."""
@@ -63,3 +88,5 @@ class StorageWriter:
             if self._trim is not None:
                 order, self._trim = self._trim, None
                 await self._storage.trim(order)
+            if self._trim is None:
+                self._trimmed.set()

@@ -18,7 +18,7 @@ from attrs import evolve
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
-from quorum.errors import CorruptJournal, StorageError
+from quorum.errors import CorruptJournal, DiskFull, StorageError
 from quorum.storage.journal_files import JournalFiles, Layout
 from quorum.storage.replay import Outline, Replay
 from quorum.testing import FaultyDisk, PowerCut
@@ -105,7 +105,7 @@ def lived(disk: FaultyDisk, *, restart_before: int = -1) -> int:
             do(files, step)
             done += 1
         files.close()
-    except (OSError, KeyboardInterrupt):
+    except (OSError, DiskFull, KeyboardInterrupt):
         disk.kill()
     return done
 
@@ -228,7 +228,7 @@ def test_commands_leave_room_for_votes() -> None:
     files, found = opened(disk)
     disk.space = sum(map(len, contents(disk).values()))
     last = found.entries.last
-    with suppress(OSError):
+    with suppress(DiskFull):
         while True:
             files.persist([write(entries(last + 1, 1))])
             last += 1

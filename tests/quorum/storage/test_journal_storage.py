@@ -191,6 +191,7 @@ async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: st
     older = SnapshotMark(1, 1)
     await storage.save_snapshot(older, b"old")
     await storage.trim(Trim(older, 2, 1))
+    disk.remove(Path("/j/reserve"))  # with it a failed write would be repeated
     before = disk.names(Path("/j"))
     disk.before = failing(operation, at, errno.ENOSPC)
     with pytest.raises(SnapshotFailed, match=r"at index 2 was not saved: no space is left \(/j\)"):

@@ -1,0 +1,150 @@
+"""Queues and caches are limited in bytes, not only in items."""
+
+from __future__ import annotations
+
+import struct
+from random import Random
+
+import pytest
+import trio
+from attrs import evolve
+
+import quorum
+from quorum import CommandMachine, Config, Overloaded, Sessions
+from quorum.core.effects import Refusal, Refuse
+from quorum.core.events import Applied, Persisted, Proposed, Received, Recovered
+from quorum.core.messages import AppendEntries, Members, SnapshotMark
+from quorum.core.raft import Raft
+from quorum.machine import sessions
+from quorum.machine.session_requests import close_request, command_request, open_request
+from quorum.machine.state_machine import WithoutResult, snapshot_bytes
+from quorum.net import client_port
+from quorumkit.addresses import parse_address
+from tests.quorum.machine.test_sessions import entries_of
+from tests.quorum.trio.test_client import App, Servers
+
+
+async def test_pending_commands_are_limited(autojump_clock, cluster):
+    """A follower holds the commands that it has forwarded until the leader answers."""
+    cluster.config = evolve(cluster.config, forward=True, pending_bytes_max=2500)
+    await cluster.start()
+    follower = cluster.followers(await cluster.leader())[0]
+    for _ in range(2):
+        waiters = [follower.submit(bytes(1000)) for _ in range(3)]
+        with pytest.raises(Overloaded, match="pending_bytes_max"):
+            follower.submit(b"x")
+        await waiters[-1].wait()
+
+
+def core(*voters):
+    """Return the core of the server `a`, whose state machine applies nothing by itself."""
+    found = Recovered(mark=SnapshotMark(members=Members(voters, cluster_id="id")))
+    return Raft("a", found, Config(unapplied_bytes_max=2500), now=0.0, random=Random(1))
+
+
+def step(raft, event, now=0.0):
+    """Give a core an event, finish its writes, and return the effects."""
+    effects, events = [], [event] if event else []
+    while True:
+        news = raft.step(events, now=now)
+        effects += news
+        if not (events := [Persisted(each.ticket) for each in news if hasattr(each, "ticket")]):
+            return effects
+
+
+def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
+    """It takes them again when the machine has applied some."""
+    raft = core("a")
+    step(raft, None, 10.0)
+
+    def is_refused():
+        effects = step(raft, Proposed(1, (bytes(1000),)), 10.0)
+        return Refusal.OVERLOADED in [each.reason for each in effects if type(each) is Refuse]
+
+    assert [False, False, False, True] == [is_refused() for _ in range(4)]
+    step(raft, Applied(raft.statistics().commit - 2), 10.0)
+    assert [False, True] == [is_refused() for _ in range(2)]
+
+
+def test_a_follower_takes_no_entries_while_its_machine_is_far_behind():
+    """Its log would otherwise grow as fast as the leader's."""
+    raft = core("a", "b", "c")
+
+    def send_next():
+        index = raft.statistics().last_index + 1
+        entries = entries_of(index, [bytes(1000)], 0)
+        message = AppendEntries(
+            term=1,
+            previous_index=index - 1,
+            previous_term=min(index - 1, 1),
+            entries=entries,
+            commit=index,
+            round=0,
+        )
+        step(raft, Received("b", message, raft.identity))
+        return raft.statistics().last_index
+
+    assert [1, 2, 3, 3] == [send_next() for _ in range(4)]
+    step(raft, Applied(1))
+    assert [4, 4] == [send_next() for _ in range(2)]
+
+
+class Echo(CommandMachine):
+    """Returns each command."""
+
+    def command(self, entry):
+        return entry.payload
+
+    def snapshot(self):
+        return b""
+
+    def restore(self, snapshot):
+        pass
+
+
+def test_cached_results_are_limited(monkeypatch):
+    """A result without room reaches its caller, but is not kept. The command is not repeated."""
+    monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
+    machine, large = Sessions(Echo()), bytes(1000)
+    commands = [command_request(1, number, 1, large) for number in (1, 2, 3)]
+    results = machine.apply(entries_of(1, [open_request(), *commands, *commands], 0))
+    assert [large] * 5 == results[1:6]
+    assert isinstance(results[6], WithoutResult)
+    after_acknowledging = command_request(1, 4, 2, large)
+    assert [large] * 2 == machine.apply(entries_of(8, [after_acknowledging] * 2, 0))
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_all_replicas_cache_the_same_results(monkeypatch, seed):
+    """That holds wherever their runs begin, and across snapshots."""
+    monkeypatch.setattr(sessions, "CACHE_BYTES_MAX", 2500)
+    random, requests, numbers = Random(seed), [open_request()] * 4, dict.fromkeys((1, 2, 3, 4), 0)
+    for _ in range(60):
+        key = random.randint(1, 4)
+        numbers[key] += 1
+        below, command = max(1, numbers[key] - random.randrange(3)), bytes(random.randrange(1000))
+        request = command_request(key, numbers[key], below, command)
+        requests.append(close_request(key) if random.random() < 0.02 else request)
+    single = Sessions(Echo())
+    for index, request in enumerate(requests, 1):
+        single.apply(entries_of(index, [request], 0))
+        whole, data, single = Sessions(Echo()), snapshot_bytes(single), Sessions(Echo())
+        single.restore(data)
+        whole.apply(entries_of(1, requests[:index], 0))
+        assert data == snapshot_bytes(whole)
+
+
+async def test_the_buffers_of_all_clients_are_limited(nursery, monkeypatch, caplog):
+    """Connections that never complete a request are closed, and other clients are served."""
+    monkeypatch.setattr(client_port, "BUFFER_BYTES_MAX", 500_000)
+    servers = Servers(nursery)
+    await servers.start("a")
+    streams = [await trio.open_tcp_stream(*parse_address(servers.at["a"])) for _ in range(3)]
+    for stream in streams:
+        await client_port.introduce(stream, None, "a")
+        await stream.send_all(struct.pack("<II", 1 << 20, 0) + bytes(200_000))
+    async with quorum.connect(servers.at["a"]) as client:
+        assert 1 == await client.do(App.add, 1)
+    assert "the buffers of all clients exceed 500000 bytes" in caplog.text
+    for stream in streams:
+        await stream.aclose()

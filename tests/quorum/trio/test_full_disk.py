@@ -1,0 +1,114 @@
+"""A log that fills its disk is compacted, in the space that was reserved for a snapshot."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+import trio
+
+from quorum import CommandMachine, DiskFull, JournalStorage, Members, MemoryNetwork, open_server
+from quorum.core.effects import Persist
+from quorum.core.messages import Entries
+from quorum.testing import FaultyDisk
+
+SPACE = 400_000
+
+
+class Counter(CommandMachine):
+    """Counts commands. Its snapshots have a chosen size."""
+
+    def __init__(self, size: int = 20_000) -> None:
+        self.total, self.size = 0, size
+
+    def command(self, entry):
+        self.total += 1
+        return self.total
+
+    def snapshot(self):
+        return b"%*d" % (self.size, self.total)
+
+    def restore(self, snapshot):
+        self.total = int(snapshot)
+
+
+def journal(disk, name="ann", voters=("ann",), **options):
+    options |= {"fill_bytes": 10_000, "disk": disk, "in_thread": False}
+    return JournalStorage(Path("/j"), node=name, cluster="x", members=Members(voters), **options)
+
+
+def alone(disk, machine, **options):
+    links = MemoryNetwork().link("ann")
+    return open_server("ann", machine, storage=journal(disk, **options), links=links)
+
+
+@pytest.mark.parametrize("segment_bytes", [70_000, 10 * SPACE])
+@pytest.mark.parametrize("command_bytes", [2_000, 50_000])
+async def test_a_server_goes_on_when_its_log_has_filled_the_disk(
+    autojump_clock, caplog, segment_bytes, command_bytes
+):
+    """It does so again and again, with one segment or many, and loses nothing."""
+    disk, count = FaultyDisk(space=SPACE), 3 * SPACE // command_bytes
+    async with alone(disk, Counter(), segment_bytes=segment_bytes) as server:
+        await server.wait_leader()
+        for number in range(count):
+            assert number + 1 == await server.propose(bytes(command_bytes))
+    assert "the disk of ann is full" in caplog.text
+    async with alone(next(disk.survivors()), Counter()) as server:
+        await server.wait_leader()
+        assert count + 1 == await server.propose(b"")
+
+
+async def test_a_snapshot_on_a_full_disk_replaces_the_whole_log(autojump_clock):
+    """The server starts on that disk, and keeps no tail."""
+    disk = FaultyDisk(space=SPACE)
+    storage = journal(disk)
+    await storage.load()
+    with pytest.raises(DiskFull):  # noqa: PT012 - until it is full
+        for index in range(1, SPACE):
+            entries = Entries(index, (1,), (0,), b"\x00", (bytes(2_000),))
+            await storage.persist([Persist(index, 1, None, entries)])
+    await storage.close()
+    async with alone(disk, Counter()) as server:
+        await server.wait_leader()
+        await server.read_barrier()
+        await server.take_snapshot()
+        assert index == await server.propose(bytes(2_000))
+    assert SPACE / 2 > sum(len(disk.read(Path("/j", name))) for name in disk.names(Path("/j")))
+
+
+async def test_the_reserve_grows_with_the_state(autojump_clock):
+    """A snapshot that is larger than the first reserve fits, once one like it was taken."""
+    async with alone(FaultyDisk(space=SPACE), Counter(100_000)) as server:
+        await server.wait_leader()
+        await server.propose(b"")
+        await server.take_snapshot()
+        for _ in range(100):
+            await server.propose(bytes(5_000))
+
+
+async def test_a_server_stops_if_no_snapshot_fits(autojump_clock):
+    """The error says what to do."""
+    with pytest.raises(DiskFull, match="Free some space"):  # noqa: PT012 - the block is the point
+        async with alone(FaultyDisk(space=SPACE), Counter(SPACE)) as server:
+            await server.wait_leader()
+            for _ in range(SPACE):
+                await server.propose(bytes(5_000))
+
+
+async def test_leaders_and_followers_go_on(autojump_clock):
+    """Their disks are full at different times."""
+    names, network, machines = ("ann", "bob", "cem"), MemoryNetwork(), []
+    async with AsyncExitStack() as stack:
+        servers = {}
+        for number, name in enumerate(names):
+            machines.append(Counter())
+            storage = journal(FaultyDisk(space=SPACE - 70_000 * number), name, names)
+            opened = open_server(name, machines[-1], storage=storage, links=network.link(name))
+            servers[name] = await stack.enter_async_context(opened)
+        leader = servers[await servers["ann"].wait_leader()]
+        for _ in range(200):
+            await leader.propose(bytes(5_000))
+        await trio.sleep(3)
+    assert [200] * 3 == [machine.total for machine in machines]
