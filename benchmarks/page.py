@@ -20,7 +20,7 @@ from playwright.sync_api import Browser, Page
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM, PageAgent, open_browser, open_servers
 from benchmarks.registry import COLUMNS, row, size
 from benchmarks.show import finish, parser_for
-from catalog.values.commands import batches
+from catalog.store.transactions import batches
 
 VIEWS = ("cluster", "services", "services?name=service-0", "history", "keys")
 SEEN = """text => new Promise(resolve => {

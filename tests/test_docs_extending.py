@@ -21,7 +21,7 @@ from catalog.interfaces.cli.config_file import CHECKS
 from catalog.interfaces.http.app import ROUTES
 from catalog.features.local.probes import PROBES
 from catalog.requests import Ping
-from catalog.requests.writes import Write
+from catalog.store.write import Write
 from catalog.features.services.checks import UnixCheck
 from catalog.values.commands import AppendKey
 from quorum.config import Config

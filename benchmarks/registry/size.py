@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator
 from random import Random
+from typing import Any
 
 import trio
 
@@ -13,11 +14,12 @@ from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
 from catalog import Client, Consistency, Node, Service, Status, TtlCheck
 from catalog.cluster.requests import Info
+from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import CheckState, Instance, View
-from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
-from catalog.values.commands import Command, Operation, RegisterNode, RegisterService, batches
-from catalog.values.results import Applied
+from catalog.store.command import Applied, Command
+from catalog.store.transactions import batches
+from catalog.store.write import Write
 from catalog.watch.cache import Cache
 
 PER_NODE = 100
@@ -27,14 +29,14 @@ WRITERS = 16
 CATCH_UP_SECONDS_MAX = 120.0
 
 
-def nodes(count: int) -> Iterator[Operation]:
+def nodes(count: int) -> Iterator[Command[Any]]:
     """Generate the nodes for this many instances."""
     for node in range(-(-count // PER_NODE)):
         address = f"10.{node // 62500}.{node // 250 % 250}.{node % 250 + 1}"
         yield RegisterNode(Node(f"node-{node}", address))
 
 
-def instances(count: int) -> Iterator[Operation]:
+def instances(count: int) -> Iterator[Command[Any]]:
     """Generate instances with one check each: 100 per node and 10 per service."""
     services = max(1, count // PER_SERVICE)
     for number in range(count):
@@ -51,11 +53,11 @@ def instances(count: int) -> Iterator[Operation]:
         )
 
 
-async def fill(address: str, commands: Iterable[Command]) -> None:
+async def fill(address: str, commands: Iterable[Command[Any]]) -> None:
     """Write all these commands, several at a time."""
-    send, receive = trio.open_memory_channel[Command](0)
+    send, receive = trio.open_memory_channel[Command[Any]](0)
 
-    async def write(client: Client, commands: trio.MemoryReceiveChannel[Command]) -> None:
+    async def write(client: Client, commands: trio.MemoryReceiveChannel[Command[Any]]) -> None:
         async for command in commands:
             applied: Applied = await client.ask(Write(command))
             assert applied.ok, applied.detail

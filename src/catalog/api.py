@@ -5,20 +5,21 @@
 
 From code that does not use trio: `catalog.aio`, `catalog.blocking`.
 
-Each method sends one request (see `catalog.requests`); `ask` brings it to an agent that can answer
+Each method sends one request; `ask` brings it to an agent that can answer
 it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
+from typing import Any, TypeVar
 from uuid import uuid4
 
 from catalog.client import Scoped
 from catalog.contexts import ContextManagers
 from catalog.errors import Refused
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
+from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.values import FencingToken, KeyValue
 from catalog.features.local.requests import (
@@ -35,22 +36,12 @@ from catalog.features.queries.values import QueryResult
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Answer, NodeView, Service
-from catalog.features.sessions.requests import RenewSession, Sessions
+from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
-from catalog.requests.writes import Write
+from catalog.store.command import Applied, Command
 from catalog.store.query import WAIT_SECONDS_MAX, Consistency
-from catalog.values.commands import (
-    Acquire,
-    Command,
-    CreateSession,
-    DeleteKey,
-    DestroySession,
-    PutKey,
-    Release,
-    Step,
-    Transaction,
-)
-from catalog.values.results import Applied
+from catalog.store.transactions import Transaction
+from catalog.store.write import Write
 
 T = TypeVar("T")
 
@@ -266,7 +257,7 @@ class Catalog(ContextManagers):
         """Return the keys that start with `prefix`, with their values, sorted by key."""
         return (await self.ask(Items(prefix, consistency=consistency))).value
 
-    async def transact(self, steps: Iterable[Step]) -> Applied:
+    async def transact(self, steps: Iterable[Command[Any]]) -> Applied:
         """Carry out all of these steps, in order, or none of them.
 
         The result has a part for each step, with the values that it read or wrote. A transaction
@@ -380,7 +371,7 @@ class Catalog(ContextManagers):
         found: EventList = await self.ask(Events(name))
         return found.events
 
-    async def _apply(self, command: Command) -> Applied:
+    async def _apply(self, command: Command[Any]) -> Applied:
         applied: Applied = await self.ask(Write(command))
         if not applied.ok:
             raise Refused(applied)

@@ -18,10 +18,11 @@ import attrs
 import trio
 
 from catalog.cluster.requests import Info, Member, Members
-from catalog.errors import Refused, ServersNeeded, Unavailable
-from catalog.requests.writes import Write
+from catalog.errors import ServersNeeded, Unavailable
 from catalog.rpc.request import Request
+from catalog.store.command import Command
 from catalog.store.query import Consistency, Read, Reply
+from catalog.store.write import Write
 from catalog.unchecked import replaced
 from quorumkit.backoff import pauses
 
@@ -67,17 +68,15 @@ class Registry(ABC):
         """Return the same registry for the holder of a token, see docs/access-control.md."""
         return Scoped(self, acl_token=secret)
 
-    async def do(self, command: Any) -> Any:
+    async def do(self, command: Command[T]) -> T:
         """Have the leader append a command to the log; return its result once it is applied.
 
         Raises:
             Refused: the command refused to run, and nothing changed.
 
         """
-        applied = await self.ask(Write(command))
-        if not applied.ok:
-            raise Refused(applied)
-        return applied
+        result: T = (await self.ask(Write(command))).result()
+        return result
 
     async def read(self, query: Read[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`.

@@ -20,8 +20,9 @@ from catalog.config.tls import Trust
 from catalog.feature import Feature
 from catalog.node import Reloader, RunningNode
 from catalog.rpc.network import Network
-from catalog.server import MakeStore
-from catalog.store.restore import RestorableRegistry
+from catalog.server import CLUSTER, MakeStore
+from catalog.store.schema import Schema
+from catalog.store.store import Store
 from catalog.wan.pool import open_pool
 from quorumkit.nursery import background_tasks
 
@@ -38,7 +39,7 @@ async def compose(
     discover: rumor.Discovery | None = None,
     reload: Reloader | None = None,
     random: Random | None = None,
-    machine: MakeStore = RestorableRegistry,
+    machine: MakeStore = Store,
     wall_clock: Callable[[], float] = trio.current_time,
 ) -> AsyncIterator[RunningNode]:
     """Run a node until the block ends.
@@ -63,12 +64,13 @@ async def compose(
 
     """
     random = random or Random()
+    versions = Schema((CLUSTER, *features)).supported
     async with AsyncExitStack() as stack:
         pool = None
         if wan is not None:
             pool = await stack.enter_async_context(open_pool(config, wan, random))
         membership = await stack.enter_async_context(
-            open_membership(config, network, home, features={}, random=random)
+            open_membership(config, network, home, features=versions, random=random)
         )
         exits = stack.enter_context(ExitStack())
         nursery = await stack.enter_async_context(background_tasks())

@@ -29,7 +29,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from catalog.values.results import Applied
+    from catalog.store.command import Applied
 
 
 class CatalogError(Exception):

@@ -12,12 +12,16 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import field, frozen
+from attrs.validators import ge
 
 from catalog.errors import ConfigError
 from catalog.limits import check_name
 from catalog.rpc.needs import UNRESTRICTED, Caller
 from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 from catalog.statistics import Gauge
+from catalog.store.command import Command
+from catalog.store.content import BaseTable
+from catalog.store.query import Query
 
 if TYPE_CHECKING:
     from catalog.node import RunningNode
@@ -91,11 +95,11 @@ class Feature:
 
     name: str = field(validator=check_name)
     """Identifies the feature among servers, and in the rules of access control."""
-    tables: Sequence[Any] = ()
-    commands: Sequence[type[Any]] = ()
-    queries: Sequence[type[Request[Any]]] = ()
-    version: int = field(default=1, kw_only=True)
-    """The highest version that this code supports."""
+    tables: Sequence[BaseTable[Any, Any]] = ()
+    commands: Sequence[type[Command[Any]]] = ()
+    queries: Sequence[type[Query[Any]]] = ()
+    version: int = field(default=1, kw_only=True, validator=ge(1))
+    """The highest version that this code supports; see `Command.since` and `Store.version`."""
     requests: Sequence[type[Request[Any]]] = field(default=(), kw_only=True)
     """Further requests, which the feature's parts answer."""
     on_agent: Sequence[Callable[[RunningNode], Part]] = field(default=(), kw_only=True)

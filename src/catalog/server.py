@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
 
 import trio
 
@@ -15,15 +15,15 @@ from catalog.cluster.bootstrap import BootstrapState
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
-from catalog.cluster.settings import AutopilotSettings
-from catalog.errors import AgentFailed, Refused, StartError
-from catalog.feature import Part, guard_of, protected_handlers, require_part
-from catalog.rpc.codec import encode
+from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
+from catalog.errors import AgentFailed, StartError
+from catalog.feature import Feature, Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
-from catalog.store.query import Read
+from catalog.store.command import Command
+from catalog.store.query import Query
 from catalog.store.replica import Replica
-from catalog.store.restore import RestorableRegistry
 from catalog.store.snapshot_downloads import Snapshots
+from catalog.store.store import Store
 from catalog.watch.server import Subscriptions
 
 if TYPE_CHECKING:
@@ -32,7 +32,12 @@ if TYPE_CHECKING:
 P = TypeVar("P", bound=Part)
 T = TypeVar("T")
 
-MakeStore: TypeAlias = Callable[[], RestorableRegistry]
+MakeStore: TypeAlias = Callable[[Sequence[Feature]], Store]
+
+CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
+"""The kernel's own part of the replicated state."""
+VERSIONS_SECONDS: Final = 5.0
+"""Interval at which the leader looks whether the removal of a server lets it raise versions."""
 
 SERVER_REQUESTS: Final = tuple(
     kind
@@ -51,22 +56,24 @@ class RunningServer:
     """
 
     def __init__(
-        self, node: RunningNode, raft: quorum.Server, db: RestorableRegistry, state: BootstrapState
+        self, node: RunningNode, raft: quorum.Server, db: Store, state: BootstrapState
     ) -> None:
         config = node.config
         self.node = node
         self.raft = raft
         self.db = db
         """The tables of this replica. Only commands may change them."""
-        self.replica = Replica(raft, db, state.digest)
+        self.replica = Replica(raft, db, state.digest, node.agents.common_features)
         settings = AutopilotSettings(self.replica, config.autopilot)
-        self.autopilot = Autopilot(raft, node.agents, state, lambda: settings.in_force().rules)
+        self.autopilot = Autopilot(
+            raft, node.agents, state, lambda: settings.in_force().rules, lambda: db.versions
+        )
         self.parts: list[Part] = []
         for feature in node.features:
             for construct in feature.on_server:
                 self.parts.append(construct(self))
-        kernel = handlers_of(
-            self.replica,
+        kernel = dict(self.replica.handlers())
+        kernel |= handlers_of(
             self.autopilot,
             settings,
             Snapshots(self.replica),
@@ -80,22 +87,19 @@ class RunningServer:
         """Return the server's part of a class; raise `ConfigError` if it has none."""
         return require_part(self.parts, kind)
 
-    async def do(self, command: Any) -> Any:
+    async def do(self, command: Command[T]) -> T:
         """Append a command to the log; return its result once it is applied.
 
         Raises:
             Refused: the command refused to run, and nothing changed.
 
         """
-        applied = await self.raft.propose(encode(command))
-        if not applied.ok:
-            raise Refused(applied)
-        return applied
+        result: T = (await self.replica.propose(command)).result()
+        return result
 
-    async def read(self, query: Read[T]) -> T:
+    async def read(self, query: Query[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`."""
-        value: T = (await self.replica.read(query)).value
-        return value
+        return (await self.replica.read(query)).value
 
     async def members(self) -> tuple[Member, ...]:
         """Return all members that gossip knows, also those that failed or left, sorted by name."""
@@ -137,9 +141,14 @@ class RunningServer:
         async with trio.open_nursery() as nursery:
             for one in (self.replica, self.autopilot, *self.parts):
                 nursery.start_soon(one.run)
+            nursery.start_soon(self.while_leading, self._raise_versions)
             for feature in self.node.features:
                 for work in feature.on_leader:
                     nursery.start_soon(self.while_leading, partial(work, self))
+
+    async def _raise_versions(self) -> float:
+        await self.replica.raise_versions()
+        return VERSIONS_SECONDS
 
 
 class ServerTask:
@@ -162,7 +171,7 @@ class ServerTask:
         """Run the server until cancelled; raise `StartError` or `AgentFailed` if it cannot."""
         node = self._node
         setup = await self._membership.bootstrap(self._enter)
-        db = self._machine()
+        db = self._machine((CLUSTER, *node.features))
         try:
             async with quorum.open_server(
                 node.name,

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import secrets
 import zlib
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -24,14 +25,11 @@ import trio
 from attrs import frozen
 
 from catalog.api import Catalog
-from catalog.cluster.operator import (
-    SNAPSHOT_CHUNK_BYTES,
-    OpenSnapshot,
-    ReadSnapshot,
-    RestoreChunk,
-)
+from catalog.cluster.operator import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, ProtocolError, Refused
+from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
+from catalog.store.snapshot import parts_by_table
 
 MARK: Final = b"catalog-snapshot/1\n"
 HEAD_BYTES_MAX: Final = 4096
@@ -57,14 +55,12 @@ class Saved:
 
     def counts(self) -> dict[str, int]:
         """Return the numbers of nodes, instances, keys and tokens; may raise `ProtocolError`."""
-        from catalog.store.snapshot import Image  # noqa: PLC0415 - slow, and rarely needed
-
-        image = Image.from_bytes(self.image)
+        parts = defaultdict(list, parts_by_table(self.image))
         return {
-            "nodes": len(image.services.nodes),
-            "instances": sum(len(node.instances) for node in image.services.nodes),
-            "keys": len(image.keys.entries),
-            "tokens": len(image.access.tokens) if image.access else 0,
+            "nodes": len(parts["services"]),
+            "instances": sum(len(node["instances"]) for node in parts["services"]),
+            "keys": sum(map(len, parts["keys"])),
+            "tokens": sum(map(len, parts["acl-tokens"])),
         }
 
 

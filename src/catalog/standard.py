@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Final, get_args
 
 import rumor
 from catalog.agent import Agent
@@ -13,52 +13,158 @@ from catalog.config.agent import AgentConfig
 from catalog.config.tls import Trust
 from catalog.feature import Feature
 from catalog.features.acl.control import AccessControl, ServerGuard
-from catalog.features.acl.requests import SetAgentToken
-from catalog.features.acl.server import MANAGED
+from catalog.features.acl.requests import Policies, Roles, SetAgentToken, Tokens
+from catalog.features.acl.server import AccessServer
+from catalog.features.acl.tables import ACCESS_TABLES, AccessCommand
 from catalog.features.coordinates.batches import CoordinateBatches
+from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, SetCoordinates
 from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog.features.events.user_events import UserEvents
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history.overview import OverviewServer
 from catalog.features.history.problems import ProblemReports
+from catalog.features.history.requests import History, InstancesAt
 from catalog.features.history.server import HistoryServer
+from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
+from catalog.features.kv.commands import (
+    Acquire,
+    DeleteKey,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadKey,
+    ReadTree,
+    Release,
+)
+from catalog.features.kv.delays import LOCK_DELAYS
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
 from catalog.features.queries.failover import QueryExecution
+from catalog.features.queries.requests import (
+    ExecuteQuery,
+    ExplainQuery,
+    GetQuery,
+    Queries,
+    RunQuery,
+)
+from catalog.features.queries.table import QUERY_TABLE, DeleteQuery, SetQuery
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    ReadCheck,
+    ReadNode,
+    ReadService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    SetCheck,
+    SetNodeHealth,
+)
 from catalog.features.services.lockout import LockoutCheck
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
 from catalog.features.services.reconciler import Reconciler
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry
+from catalog.features.sessions.table import (
+    SESSION_TABLE,
+    CreateSession,
+    DestroySession,
+    ExpireSession,
+    GetSession,
+    Sessions,
+)
 from catalog.node import Reloader
 from catalog.open import open_node
 from catalog.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import answered_by
 
-SERVICES: Final = Feature("services", on_agent=[LockoutCheck], on_server=[Reconciler.of])
+SERVICES: Final = Feature(
+    "services",
+    tables=[SERVICE_TABLE],
+    commands=[
+        RegisterNode,
+        DeregisterNode,
+        RegisterService,
+        DeregisterService,
+        RegisterCheck,
+        DeregisterCheck,
+        SetCheck,
+        SetNodeHealth,
+        ReadNode,
+        ReadService,
+        ReadCheck,
+    ],
+    queries=[Lookup, Services, Nodes, GetNode, Checks],
+    on_agent=[LockoutCheck],
+    on_server=[Reconciler.of],
+)
 COORDINATES: Final = Feature(
     "coordinates",
+    tables=[COORDINATE_TABLE],
+    commands=[SetCoordinates],
+    queries=[Coordinates],
     requests=[*answered_by(CoordinateBatches)],
     on_agent=[CoordinateUpdates],
     on_server=[CoordinateBatches],
 )
 SESSIONS: Final = Feature(
-    "sessions", requests=[*answered_by(Expiry)], on_server=[lambda server: Expiry(server.replica)]
+    "sessions",
+    tables=[SESSION_TABLE],
+    commands=[CreateSession, DestroySession, ExpireSession],
+    queries=[Sessions, GetSession],
+    requests=[*answered_by(Expiry)],
+    on_server=[lambda server: Expiry(server.replica)],
 )
-KV: Final = Feature("kv")
+KV: Final = Feature(
+    "kv",
+    tables=[KEY_TABLE, LOCK_DELAYS],
+    commands=[
+        PutKey,
+        DeleteKey,
+        Acquire,
+        Release,
+        ReadKey,
+        ReadTree,
+        ExpectIndex,
+        ExpectHolder,
+        ExpectAbsent,
+    ],
+    queries=[Get, Keys, Items],
+)
 GOSSIP_SERVICES: Final = Feature(
     "gossip-services", requests=[GossipServices], on_agent=[GossipReplication]
 )
 LOCAL: Final = Feature("local", requests=[*answered_by(AntiEntropy)], on_agent=[Registrar])
 EVENTS: Final = Feature("events", requests=[*answered_by(UserEvents)], on_agent=[UserEvents.of])
-QUERIES: Final = Feature("queries", on_agent=[QueryExecution])
+QUERIES: Final = Feature(
+    "queries",
+    tables=[QUERY_TABLE],
+    commands=[SetQuery, DeleteQuery],
+    queries=[Queries, GetQuery, ExecuteQuery, ExplainQuery, RunQuery],
+    on_agent=[QueryExecution],
+)
 HISTORY: Final = Feature(
     "history",
+    tables=[TIMELINE],
+    commands=[RecordLeader, RecordAgent],
+    queries=[History, InstancesAt],
     requests=[*answered_by(HistoryServer), *answered_by(OverviewServer)],
     on_agent=[ProblemReports.of],
     on_server=[HistoryServer.of, OverviewServer.of],
 )
 ACL: Final = Feature(
-    "acl", requests=[*MANAGED, SetAgentToken], on_agent=[AccessControl], on_server=[ServerGuard]
+    "acl",
+    tables=ACCESS_TABLES,
+    commands=get_args(AccessCommand),
+    queries=[Tokens, Policies, Roles],
+    requests=[*answered_by(AccessServer), SetAgentToken],
+    on_agent=[AccessControl],
+    on_server=[ServerGuard],
 )
 
 STANDARD: Final = (

@@ -14,11 +14,9 @@ from attrs import define, field
 
 import rumor
 from catalog import Agent, AgentConfig, open_catalog
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
-from catalog.values.commands import Command
-from catalog.values.results import Applied
-from quorum.core.messages import Entries
+from catalog.store.command import Applied
+from tests.catalog import stores
+from tests.catalog.stores import Registry
 
 PATIENCE = 40.0
 """A generous timeout in seconds, for busy machines."""
@@ -111,19 +109,5 @@ def registry() -> Registry:
 
 @pytest.fixture
 def write() -> Callable[..., list[Applied]]:
-    """Write commands (or raw payloads) to a registry, one entry each, after what it has.
-
-    `stamp` is the time of the cluster in ms; without it, no time passes.
-    """
-
-    def write(
-        registry: Registry, *commands: Command | bytes, stamp: int | None = None
-    ) -> list[Applied]:
-        payloads = tuple(one if isinstance(one, bytes) else encode(one) for one in commands)
-        count = len(payloads)
-        first = registry.applied + 1
-        stamps = (registry.clock if stamp is None else stamp,) * count
-        run = Entries(first, (1,) * count, stamps, bytes(count), payloads)
-        return list(registry.apply(run))
-
-    return write
+    """A function that applies commands to a store."""
+    return stores.write

@@ -6,11 +6,11 @@ import trio
 
 from catalog.features.gossip_services.requests import GossipServices
 from catalog.rpc.request import handlers_of
-from catalog.state.watch import WatchedRegistry
+from catalog.store.command import Command
 from catalog.store.query import Reply
 from catalog.store.replica import Replica
-from catalog.values.commands import Command
 from catalog.watch.server import Subscriptions
+from tests.catalog.stores import Registry
 
 __all__ = ["LocalReplica"]
 
@@ -30,7 +30,7 @@ class LocalReplica:
 
     def __init__(self, write, nursery: trio.Nursery, name: str = "s") -> None:
         self._name = name
-        self.registry = WatchedRegistry()
+        self.registry = Registry()
         self.requests: list[object] = []
         self._error: Exception | None = None
         self._failed = trio.Event()
@@ -40,9 +40,9 @@ class LocalReplica:
 
     def restart(self, epoch: str = "epoch") -> None:
         """Forget the clients, as another server would."""
-        replica = Replica(RaftServer(self._name), self.registry, epoch)  # type: ignore[arg-type]
+        replica = Replica(RaftServer(self._name), self.registry, epoch, lambda _: {})  # type: ignore[arg-type]
         self.subscriptions = Subscriptions(replica)
-        self._handlers = handlers_of(replica, self.subscriptions)
+        self._handlers = {**replica.handlers(), **handlers_of(self.subscriptions)}
         self._nursery.start_soon(replica.run)
 
     def fail(self, error: Exception | None) -> None:

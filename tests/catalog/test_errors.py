@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from catalog.errors import CatalogError, NotRegistered, OutOfStep, ProtocolError, Refused
-from catalog.values.results import Applied, Refusal
+from catalog.store.command import Applied, Refusal
 
 
 def test_one_root_catches_all() -> None:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from catalog import limits
+from catalog.features.kv.commands import PutKey
 from catalog.features.services.checks import HttpCheck, TcpCheck, TtlCheck
 from catalog.features.services.values import Node, Service
-from catalog.values.commands import PutKey
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service(""), "Service.name must have 1 to 1024 characters"),

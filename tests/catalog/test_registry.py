@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 import trio
@@ -20,27 +21,23 @@ from catalog import (
     connect,
     open_catalog,
 )
+from catalog.features.kv.commands import LOCKED, ExpectAbsent, PutKey, ReadKey
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.values import KeyChange
 from catalog.features.local.requests import LocalChecks, Maintain, RegisterLocalCheck, Report
 from catalog.features.services.checks import AliasCheck
-from catalog.features.services.queries import Checks, GetNode, Lookup
-from catalog.features.services.values import CheckState
-from catalog.features.sessions.requests import Sessions
-from catalog.requests.writes import Write
-from catalog.values.commands import (
-    Batch,
-    DestroySession,
-    ExpectAbsent,
-    Operation,
-    PutKey,
-    ReadKey,
+from catalog.features.services.commands import (
     RegisterCheck,
     RegisterNode,
     RegisterService,
     SetCheck,
 )
-from catalog.values.results import Refusal
+from catalog.features.services.queries import Checks, GetNode, Lookup
+from catalog.features.services.values import CheckState
+from catalog.features.sessions.table import DestroySession, Sessions
+from catalog.store.command import Command
+from catalog.store.transactions import Batch
+from catalog.store.write import Write
 
 DEV = AgentConfig.dev(bind="127.0.0.1:0")
 
@@ -110,7 +107,7 @@ async def test_a_lock_has_one_holder_and_a_token(agent):
     token = await agent.acquire("jobs", one, b"one")
     with pytest.raises(Refused) as refused:
         await agent.acquire("jobs", two)
-    assert Refusal.LOCKED is refused.value.applied.refusal
+    assert LOCKED == refused.value.applied.refusal
 
     await agent.destroy_session(one)
     later = await agent.acquire("jobs", two)
@@ -169,7 +166,7 @@ async def test_keys_are_followed_through_another_agents_connection(agent):
 
 async def test_external_registrations_stay(agent):
     """An external node keeps its service and its externally run check."""
-    operations: list[Operation] = [
+    operations: list[Command[Any]] = [
         RegisterNode(Node("router", "10.9.9.9")),
         RegisterService("router", Service("dns", port=53)),
         RegisterCheck("router", CheckState("ping", Status.PASSING), "dns"),

@@ -14,10 +14,10 @@ from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
 from catalog.features.kv.queries import Get
 from catalog.features.queries import failover
-from catalog.requests.writes import Write
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.request import Answerer
+from catalog.store.write import Write
 from catalog.wan.pool import Pool
 from catalog.watch.requests import Follow, FollowKeys
 from tests.sabotage.registry_runs import RegistryRuns

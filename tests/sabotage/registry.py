@@ -16,23 +16,24 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.features.kv.locks import Locks
-from catalog.features.kv.table import KeyTable
+from catalog import Refuse, Store
+from catalog.features.kv.commands import Acquire, PutKey
+from catalog.features.kv.delays import LockDelays
+from catalog.features.kv.table import KEY_TABLE, KeyTable
 from catalog.features.local import anti_entropy
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.difference import difference
 from catalog.features.services import reconcile
+from catalog.features.services.commands import DeregisterService
+from catalog.features.services.table import ServiceTable
 from catalog.features.sessions import leases
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.locks import LiveSession
-from catalog.rpc.codec import LogCommand, loads
-from catalog.state import registry as state_machine
-from catalog.state.registry import Registry
-from catalog.state.watch import WatchedRegistry
+from catalog.features.sessions.table import require_session
+from catalog.store.changes import ChangeLog
 from catalog.store.query import Consistency
 from catalog.store.replica import Replica
-from catalog.values.commands import DeregisterService
-from catalog.watch.history import History
+from catalog.store.schema import Schema
 from catalog.watch.subscriptions import Following
 from tests.sabotage import datacenters
 from tests.sabotage.registry_runs import RegistryRuns
@@ -44,34 +45,29 @@ from tests.sabotage.rows import Named, Row, broken
 @broken(RegistryRuns("Lock-delay"))
 def lock_delay_ignored(patch: pytest.MonkeyPatch) -> None:
     """A lock can be acquired during its lock-delay."""
-    acquire = Locks.acquire
-
-    def sabotaged(locks: Locks, command: Any, index: int, _: int) -> Any:
-        return acquire(locks, command, index, 1 << 60)
-
-    patch.setattr(Locks, "acquire", sabotaged)
+    patch.setattr(LockDelays, "remaining_ms", lambda *_: 0)
 
 
 @broken(RegistryRuns("Replica|Lock-delay"))
 def lock_delay_not_in_snapshots(patch: pytest.MonkeyPatch) -> None:
     """Keeps lock-delays in memory only, as Consul does: a restored server knows of none."""
-    patch.setattr(Locks, "image", lambda _: ())
+    patch.setattr(LockDelays, "snapshot", lambda _: ((), ()))
 
 
 @broken(RegistryRuns("Exclusion"))
 def lock_taken_from_its_holder(patch: pytest.MonkeyPatch) -> None:
     """Any session can acquire a lock that is already held."""
-    acquire = Locks.acquire
+    acquire = Acquire.apply
 
-    def sabotaged(locks: Locks, command: Any, index: int, stamp: int) -> Any:
-        refused = acquire(locks, command, index, stamp)
-        if refused is not None and locks.sessions.get(command.session) is not None:
-            lock = locks.keys.next_lock(command.key)
-            locks.keys.write(command.key, b"", 0, index, session=command.session, lock_index=lock)
-            return None
-        return refused
+    def sabotaged(command: Acquire, db: Store) -> Any:
+        try:
+            return acquire(command, db)
+        except Refuse:
+            require_session(db, command.session)
+            keys, key = db[KEY_TABLE], command.key
+            return keys.write(key, b"", session=command.session, lock_index=keys.next_lock(key))
 
-    patch.setattr(Locks, "acquire", sabotaged)
+    patch.setattr(Acquire, "apply", sabotaged)
 
 
 @broken(RegistryRuns("Fencing"))
@@ -136,10 +132,8 @@ def default_read_without_barrier(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Linearizability"))
 def compare_and_set_without_comparing(patch: pytest.MonkeyPatch) -> None:
     """Compare and set writes without comparing the index."""
-    put = KeyTable.put
-    patch.setattr(
-        KeyTable, "put", lambda table, command, index: put(table, evolve(command, cas=None), index)
-    )
+    put = PutKey.apply
+    patch.setattr(PutKey, "apply", lambda command, db: put(evolve(command, cas=None), db))
 
 
 @broken(RegistryRuns("Age"))
@@ -181,25 +175,20 @@ def answered_without_news(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Order|Copy|Convergence"))
 def change_left_out(patch: pytest.MonkeyPatch) -> None:
     """A server sends only the newest of several changes since the last answer."""
-    since = History.since
+    since = ChangeLog.since
 
-    def sabotaged(history: History, name: str, after: int) -> Any:
+    def sabotaged(history: ChangeLog[Any], name: str, after: int) -> Any:
         found = since(history, name, after)
         return found if found is None else found[-1:]
 
-    patch.setattr(History, "since", sabotaged)
+    patch.setattr(ChangeLog, "since", sabotaged)
 
 
 @broken(RegistryRuns("Order|Copy|Convergence"))
 def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
     """A server treats its history as complete after it has restored a snapshot."""
-    put_in_place = WatchedRegistry._put_in_place
-
-    def sabotaged(registry: Any, *arguments: Any) -> None:
-        put_in_place(registry, *arguments)
-        registry._history.floor = 0
-
-    patch.setattr(WatchedRegistry, "_put_in_place", sabotaged)
+    restore_end = ServiceTable.restore_end
+    patch.setattr(ServiceTable, "restore_end", lambda table, _: restore_end(table, 0))
 
 
 @broken(
@@ -273,12 +262,16 @@ def recovery_not_noticed(patch: pytest.MonkeyPatch) -> None:
 @broken(RegistryRuns("Replica"))
 def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
     """A server applies an entry by the time at which this server happens to apply it."""
-    perform = Registry._perform
+    run = Store.run
 
-    def sabotaged(registry: Registry, command: Any, index: int, _: int) -> Any:
-        return perform(registry, command, index, int(trio.current_time() * 1000))
+    def sabotaged(store: Store, command: Any) -> Any:
+        stamp, store.clock = store.clock, int(trio.current_time() * 1000)
+        try:
+            return run(store, command)
+        finally:
+            store.clock = stamp
 
-    patch.setattr(Registry, "_perform", sabotaged)
+    patch.setattr(Store, "run", sabotaged)
 
 
 @broken(
@@ -289,9 +282,8 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
 )
 def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
     """A server validates commands when they are applied: a later version would refuse old ones."""
-    patch.setattr(
-        state_machine, "decode", lambda payload: loads(payload, LogCommand, validate=True)
-    )
+    decode = Schema.decode
+    patch.setattr(Schema, "decode", lambda schema, data, **_: decode(schema, data, validate=True))
 
 
 @broken(
@@ -302,7 +294,7 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 )
 def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
     """The history shows events of services and keys that the caller may not read."""
-    patch.setattr("catalog.features.history.server.is_visible", lambda *_: True)
+    patch.setattr("catalog.features.history.requests.is_visible", lambda *_: True)
 
 
 @broken(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from attrs import field, frozen
 from attrs.validators import gt, min_len
@@ -13,8 +12,8 @@ from catalog.features.coordinates.values import Coordinate
 from catalog.limits import check_name
 from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
+from catalog.store.command import Applied
 from catalog.store.query import Consistency
-from catalog.values.results import Applied
 
 
 @frozen
@@ -150,10 +149,6 @@ class GetAutopilotConfig(Request[AutopilotConfigInForce]):
 
 
 # Snapshots. `catalog.snapshots` combines these requests in two functions.
-
-SNAPSHOT_CHUNK_BYTES: Final = 128 * 1024
-"""Size of the chunks in which a snapshot travels. A chunk that is restored is a log entry, and a
-server applies nothing else while it reads one: so they are small."""
 
 
 @frozen

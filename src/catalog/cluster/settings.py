@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, ClassVar, Final
+
+from attrs import field, frozen
+from attrs.validators import instance_of
 
 from catalog.cluster.operator import GetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
+from catalog.limits import (
+    check_index,
+)
+from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import answers
-from catalog.store.replica import Replica
+from catalog.store.command import Command, check_cas
+from catalog.store.table import Table
+
+if TYPE_CHECKING:
+    from catalog.store.replica import Replica
+    from catalog.store.store import Store
+
+AUTOPILOT_TABLE: Final = Table("autopilot", AutopilotConfigInForce, key="")
+"""It has one row once an operator has changed the configuration."""
 
 
 @frozen
@@ -19,10 +35,31 @@ class AutopilotSettings:
 
     def in_force(self) -> AutopilotConfigInForce:
         """Return the configuration with its indexes."""
-        return self._replica.registry.rules() or AutopilotConfigInForce(self._default)
+        return self._replica.store[AUTOPILOT_TABLE].get() or AutopilotConfigInForce(self._default)
 
     @answers(GetAutopilotConfig)
     async def read(self, _request: GetAutopilotConfig) -> AutopilotConfigInForce:
         """Return the configuration that the leader applies."""
         await self._replica.barrier()
         return self.in_force()
+
+
+@frozen
+class SetAutopilotConfig(Command[None]):
+    """Replace the autopilot's configuration."""
+
+    KIND: ClassVar[str] = "set-rules"
+
+    rules: AutopilotConfig = field(validator=instance_of(AutopilotConfig))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+    """Compared with the modify index of the configuration."""
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        table = db[AUTOPILOT_TABLE]
+        check_cas(self.cas, table.get(), "the autopilot's configuration")
+        table.put(AutopilotConfigInForce(self.rules))
+
+    def needs(self, _db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return (Need("operator", WRITE),)

@@ -9,8 +9,10 @@ Requests are also validated (`loads(..., validate=True)`): they are new. Everyth
 accepted before, perhaps by a version that allowed more: log entries, snapshots, answers. Refusing
 those now would give servers different states, see `catalog.unchecked`.
 
-Members of a union carry a tag (`"type"`), which is made from the name of the class. Logs contain
-these tags: a class that is renamed needs its old one in `SHORT_TAGS`. A test compares all of them.
+Commands, and the members of a union of attrs classes, carry a tag. It is made from the name of the
+class; logs contain these tags, so a class that is renamed keeps its old one in `KIND`. A class with
+`ENCODE_ONCE = True` is embedded as bytes, which are cached: it is sent to many readers.
+
 Equal values have equal bytes: fields are in the order of the class, and mappings are sorted when a
 value is made (`limits.sealed`). A field that has its default is omitted, so a default must never
 change. A test compares all of them.
@@ -22,24 +24,17 @@ import io
 import re
 from collections.abc import Callable, Mapping
 from functools import cache
-from types import MappingProxyType
-from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, overload
+from types import MappingProxyType, NoneType, UnionType
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, overload
 
 import cbor2
-from attrs import frozen, has
+from attrs import define, field, frozen, has
 from cattrs import BaseConverter
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
 from catalog.errors import ProtocolError
-from catalog.features.acl.values import AccessCommand
-from catalog.features.history.values import HistoryCommand
-from catalog.features.kv.values import KeyValue
-from catalog.features.services.checks import Check
-from catalog.features.services.values import Instance, NodeCheck, NodeView, Update, View
 from catalog.limits import EMPTY
 from catalog.unchecked import structure_hook
-from catalog.values.commands import BATCH_COMMANDS_MAX, Command, Operation, Step
-from catalog.values.results import Value
 from quorumkit.strict_cbor import STRICT
 
 T = TypeVar("T")
@@ -56,41 +51,62 @@ NULL: Final = cbor2.dumps(None)
 CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 """Size of the encodings in one cache; the decoded values take about five times as much."""
 
-LogCommand: TypeAlias = Command | AccessCommand | HistoryCommand
-"""Everything that a log entry can contain."""
-UNIONS: Final = (Check, Operation, Step, Command, AccessCommand, LogCommand, Update, Value)
-SHORT_TAGS: Final = {KeyValue: "key", NodeView: "node", NodeCheck: "check"}
+
+class Format:
+    """A hand-written conversion, which `dumps` and `loads` accept in place of a type."""
+
+    __slots__ = ()
+
+    name = "value"
+    """Describes the values in errors."""
+
+    def unstructure(self, value: Any) -> Any:
+        """Return a value as the types of CBOR."""
+        raise NotImplementedError
+
+    def structure(self, plain: Any, *, validate: bool) -> Any:
+        """Return the value for the result of `unstructure`; raise any error if it is invalid."""
+        raise NotImplementedError
 
 
-def _tag(kind: Any) -> str:
-    """Return `register-node` for `RegisterNode`; the tag of a check is the type that Consul has."""
+def unstructure(value: object, kind: Any = None) -> Any:
+    """Return a value as the types of CBOR; see `dumps`."""
+    if isinstance(kind, Format):
+        return kind.unstructure(value)
+    return _trusting().unstructure(value, unstructure_as=kind)
+
+
+def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
+    """Return the value for the result of `unstructure`; see `loads`."""
+    if isinstance(kind, Format):
+        return kind.structure(plain, validate=validate)
+    return (_validating() if validate else _trusting()).structure(plain, kind)
+
+
+@cache
+def tag_of(kind: type) -> str:
+    """Return the tag of a class: its `KIND`, or else `register-node` for `RegisterNode`."""
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", kind.__name__).lower()
-    return str(SHORT_TAGS.get(kind) or getattr(kind, "KIND", words))
+    return tag if isinstance(tag := vars(kind).get("KIND"), str) else words
 
 
-TAGS: Final = {kind: _tag(kind) for union in UNIONS for kind in get_args(union)}
+def tagged(value: object) -> Any:
+    """Return the fields of a value, with its tag as "type", or as "@type" if that is taken."""
+    plain = _inline().unstructure(value)
+    plain["@type" if "type" in plain else "type"] = tag_of(value.__class__)
+    return plain
 
 
-def encode(command: LogCommand) -> bytes:
-    """Return a command as the payload of a log entry; raise `ProtocolError` if it is too large."""
-    return dumps(command, LogCommand, bytes_max=COMMAND_BYTES_MAX)
-
-
-def decode(payload: bytes) -> LogCommand:
-    """Return the command of a log entry, without validating its values.
-
-    Raises:
-        ProtocolError: the entry is not a command that this version knows.
-
-    """
-    return cast("LogCommand", loads(payload, LogCommand, bytes_max=len(payload)))
+def pop_tag(plain: Any) -> Any:
+    """Remove the tag from the result of `tagged`, and return it."""
+    return plain.pop("@type" if "@type" in plain else "type")
 
 
 def dumps(value: object, kind: Any = None, *, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
     """Return a value as bytes; equal values have equal bytes.
 
     Args:
-        value: any combination of the values in `catalog.values` and `catalog.requests`.
+        value: frozen attrs classes, enums, tuples and mappings, in any combination.
         kind: the type that the reader will ask for; needed for unions and containers only.
         bytes_max: the largest permitted size.
 
@@ -101,8 +117,7 @@ def dumps(value: object, kind: Any = None, *, bytes_max: int = MESSAGE_BYTES_MAX
     if value is None and kind is None:
         return NULL
     try:
-        plain = _trusting().unstructure(value, unstructure_as=kind)
-        data = cbor2.dumps(plain)
+        data = cbor2.dumps(unstructure(value, kind))
     except (cbor2.CBORError, ValueError) as error:
         raise ProtocolError(f"cannot encode {_name(value.__class__)}: {error}") from error
     if len(data) > bytes_max:
@@ -140,9 +155,11 @@ def loads(
     try:
         if validate:
             plain = cbor2.load(stream, max_depth=REQUEST_DEPTH_MAX, **STRICT)
-            value = _validating().structure(plain, kind)
         else:
-            value = _trusting().structure(cbor2.load(stream), kind)
+            plain = cbor2.load(stream)
+        value = structure(plain, kind, validate=validate)
+    except ProtocolError:
+        raise
     except Exception as error:
         # cbor2, cattrs and the validators raise many kinds of exceptions for invalid input. One
         # that escapes from here would stop a replica.
@@ -165,56 +182,31 @@ def unpacked(value: Any) -> Any:
     return loads(value.data, value.kind) if isinstance(value, Packed) else value
 
 
-class EncodedCommand:
-    """A command and its encoding, which is made once: it is forwarded and logged as it is."""
+@define(unsafe_hash=True)
+class Encoded:
+    """A field whose value is encoded once, by its sender, and is then passed on as it is."""
 
-    __slots__ = ("_command", "data")
-
-    def __init__(self, data: bytes, command: Command | None = None) -> None:
-        self.data = data
-        self._command = command
-
-    @property
-    def command(self) -> Command:
-        """The command; received data is decoded and validated when this is first read.
-
-        Raises:
-            ProtocolError: the data is not a valid command.
-
-        """
-        if self._command is None:
-            command = loads(self.data, Command, validate=True, bytes_max=COMMAND_BYTES_MAX)
-            self._command = cast("Command", command)
-        return self._command
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, EncodedCommand) and self.data == other.data
-
-    def __hash__(self) -> int:
-        return hash(self.data)
-
-    def __repr__(self) -> str:
-        return repr(self.command)
+    data: bytes = field(repr=False)
+    value: Any = field(default=None, eq=False)
+    """`None` in a received message, until the agent that needs the value has decoded it."""
 
 
 def _name(kind: Any) -> str:
-    return getattr(kind, "__name__", "value")
+    return kind.name if isinstance(kind, Format) else getattr(kind, "__name__", "value")
 
 
 def _exactly(kind: type) -> Callable[[object, Any], Any]:
     """Return a hook that accepts values of this type only, and never converts."""
 
-    def structure(value: object, _: Any) -> Any:
+    def hook(value: object, _: Any) -> Any:
         if value.__class__ is not kind:
             raise TypeError(f"expected {kind.__name__}, not {value!r:.100}")
         return value
 
-    return structure
+    return hook
 
 
-def _tuple_hook(
-    kind: Any, converter: BaseConverter, *, validate: bool
-) -> Callable[[object, Any], Any]:
+def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], Any]:
     """Return a hook for `tuple[X, ...]` and `tuple[X, Y]` that accepts arrays only."""
     arguments = get_args(kind)
     if arguments[-1:] != (...,):
@@ -226,32 +218,29 @@ def _tuple_hook(
 
         return structure_fixed
     element = arguments[0]
-    limited = validate and element in (Operation, Step)
 
-    def structure(value: object, _: Any) -> Any:
+    def hook(value: object, _: Any) -> Any:
         if not isinstance(value, list):
             raise TypeError(f"expected an array, not {value!r:.100}")
-        if limited and len(value) > BATCH_COMMANDS_MAX:  # before the work of validating each
-            raise ValueError(f"{len(value)} commands; the limit is {BATCH_COMMANDS_MAX}")
-        hook = converter.get_structure_hook(element)
-        return tuple([hook(item, element) for item in value])
+        convert = converter.get_structure_hook(element)
+        return tuple([convert(item, element) for item in value])
 
-    return structure
+    return hook
 
 
 def _mapping_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], Any]:
     """Return a hook for `Mapping[str, X]` that accepts maps only, and makes them read-only."""
     element = get_args(kind)[1]
 
-    def structure(value: object, _: Any) -> Any:
+    def hook(value: object, _: Any) -> Any:
         if not isinstance(value, dict) or not all(key.__class__ is str for key in value):
             raise TypeError(f"expected a map with texts for keys, not {value!r:.100}")
         if not value:
             return EMPTY
-        hook = converter.get_structure_hook(element)
-        return MappingProxyType({key: hook(one, element) for key, one in value.items()})
+        convert = converter.get_structure_hook(element)
+        return MappingProxyType({key: convert(one, element) for key, one in value.items()})
 
-    return structure
+    return hook
 
 
 def _plain_mapping(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
@@ -262,10 +251,10 @@ def _plain_mapping(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
     return lambda value: {key: converter.unstructure(one) for key, one in value.items()}
 
 
-def _structure_command(value: object, _: Any) -> EncodedCommand:
+def _structure_encoded(value: object, _: Any) -> Encoded:
     if not isinstance(value, bytes):
-        raise TypeError(f"expected an encoded command, not {value!r:.100}")
-    return EncodedCommand(value)
+        raise TypeError(f"expected an encoded value, not {value!r:.100}")
+    return Encoded(value)
 
 
 class Cache(dict[Any, Any]):
@@ -284,55 +273,64 @@ class Cache(dict[Any, Any]):
         self[key] = value
 
 
-def _encode_once(kind: Any, converter: Cbor2Converter) -> None:
-    """Embed values of this kind as bytes, and cache both their encoding and their decoding.
-
-    They are immutable, and most of them are sent to many readers.
-    """
-    structure = converter.get_structure_hook(kind)
-    plain: Callable[[], Any] = cache(
-        lambda: converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else _tagged
-    )
-    encodings, values = Cache(), Cache()
+def _encode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any], Any]:
+    """Return a hook that embeds values as bytes, and caches these."""
+    plain = converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else tagged
+    encodings = Cache()
 
     def encoded(value: object) -> Any:
         if (known := encodings.get(id(value))) is not None:
             return known[1]
-        data = cbor2.dumps(plain()(value))
+        data = cbor2.dumps(plain(value))
         encodings.add(id(value), (value, data), len(data))  # keeping the value keeps its ID valid
         return data
 
+    return encoded
+
+
+def _decode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any, Any], Any]:
+    """Return a hook that reads the result of `_encode_once`, and caches the values."""
+    inline = (structure_hook if has(kind) else _union_hook)(kind, converter)
+    values = Cache()
+
     def decoded(data: Any, _: Any) -> Any:
         if data.__class__ is not bytes:
-            return structure(data, kind)
+            return inline(data, kind)
         if (value := values.get(data)) is None:
             value = loads(data, kind)
             values.add(data, value, len(data))
         return value
 
-    converter.register_unstructure_hook_func(lambda other: other == kind, encoded)
-    if isinstance(kind, type):  # by a predicate, because subclasses have more fields
-        converter.register_structure_hook_func(lambda other: other is kind, decoded)
-    else:
-        converter.register_structure_hook(kind, decoded)
+    return decoded
 
 
-def _tag_members(union: Any, converter: Cbor2Converter) -> None:
-    """Tag the members of a union; cattrs' own strategy would compile all their hooks at startup."""
-    kinds = {TAGS[kind]: kind for kind in get_args(union)}
+def _union_hook(union: Any, converter: BaseConverter) -> Callable[[Any, Any], Any]:
+    """Return a hook for a tagged union; cattrs' own would compile the hooks of all members."""
+    kinds = {tag_of(kind): kind for kind in get_args(union) if kind is not NoneType}
+    optional = NoneType in get_args(union)
 
-    def structure(plain: Any, _: Any) -> Any:
-        plain = plain.copy()
-        return converter.structure(plain, kinds[plain.pop("type")])
+    def structure_member(plain: Any, _: Any) -> Any:
+        if plain is None and optional:
+            return None
+        return converter.structure(plain, kinds[pop_tag(plain)])
 
-    converter.register_unstructure_hook(union, _tagged)
-    converter.register_structure_hook(union, structure)
+    return structure_member
 
 
-def _tagged(value: object) -> Any:
-    plain = _inline().unstructure(value)
-    plain["type"] = TAGS[value.__class__]
-    return plain
+def _tagged_or_none(value: object) -> Any:
+    return None if value is None else tagged(value)
+
+
+def _is_tagged_union(kind: Any) -> bool:
+    members = [one for one in get_args(kind) if one is not NoneType]
+    is_union = get_origin(kind) in (Union, UnionType)
+    return is_union and len(members) > 1 and all(map(_is_plain_class, members))
+
+
+def _is_encoded_once(kind: Any) -> bool:
+    """Return true for a marked class, but not its subclasses, and for a union of such classes."""
+    members = get_args(kind) if _is_tagged_union(kind) else (kind,)
+    return all(_is_plain_class(one) and vars(one).get("ENCODE_ONCE") for one in members)
 
 
 def _is_tuple(kind: Any) -> bool:
@@ -343,17 +341,11 @@ def _is_mapping(kind: Any) -> bool:
     return get_origin(kind) is Mapping and get_args(kind)[0] is str
 
 
-def _is_check_or_none(kind: Any) -> bool:
-    return bool(kind == Check | None)
-
-
 def _is_plain_class(kind: Any) -> bool:
     return isinstance(kind, type) and get_origin(kind) is None and has(kind)
 
 
-def _converter(
-    *, validate: bool, embedded: tuple[Any, ...] = (Instance, Update, View)
-) -> Cbor2Converter:
+def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
     # Detailed validation doubles the cost of each entry, and its details are not shown.
     converter = make_converter(
         detailed_validation=False, forbid_extra_keys=True, omit_if_default=True
@@ -362,32 +354,24 @@ def _converter(
         converter.register_structure_hook_factory(_is_plain_class, structure_hook)
     for plain in (int, float, str, bytes, bool):
         converter.register_structure_hook(plain, _exactly(plain))
-    converter.register_structure_hook(EncodedCommand, _structure_command)
-    converter.register_unstructure_hook(EncodedCommand, lambda value: value.data)
-    converter.register_structure_hook_factory(
-        _is_tuple, lambda kind: _tuple_hook(kind, converter, validate=validate)
-    )
+    # Python accepts an int in place of a float, and decoding does not.
+    converter.register_unstructure_hook(float, lambda one: float(one) if type(one) is int else one)
+    converter.register_structure_hook(Encoded, _structure_encoded)
+    converter.register_unstructure_hook(Encoded, lambda value: value.data)
+    converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
     converter.register_structure_hook_factory(_is_mapping, _mapping_hook)
     converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)
-    for union in UNIONS:
-        _tag_members(union, converter)
-    for kind in embedded:
-        _encode_once(kind, converter)
-    hook = converter.get_structure_hook(Check)
-    converter.register_structure_hook_func(
-        _is_check_or_none,
-        lambda value, _: None if value is None else hook(value, Check),
-    )
-    converter.register_unstructure_hook_func(
-        _is_check_or_none,
-        lambda value: None if value is None else converter.unstructure(value, Check),
-    )
+    converter.register_structure_hook_factory(_is_tagged_union, _union_hook)
+    converter.register_unstructure_hook_func(_is_tagged_union, _tagged_or_none)
+    if embedding:
+        converter.register_structure_hook_factory(_is_encoded_once, _decode_once)
+        converter.register_unstructure_hook_factory(_is_encoded_once, _encode_once)
     return converter
 
 
 @cache
 def _inline() -> Cbor2Converter:
-    return _converter(validate=False, embedded=())
+    return _converter(validate=False, embedding=False)
 
 
 @cache

@@ -180,7 +180,7 @@ class Connection:
                 sent = True
                 while pending.partials or not pending.ended:
                     if push and pending.partials:
-                        await push(Packed(pending.partials.pop(0), request.RESULT))
+                        await push(Packed(pending.partials.pop(0), request.result_type))
                     else:
                         await pending.wakeup.wait()
         finally:
@@ -194,7 +194,7 @@ class Connection:
             raise Unreachable(f"the agent at {self._address} takes no requests; nothing was sent")
         match pending.frame:
             case Result():
-                return Packed(pending.frame.body, request.RESULT)
+                return Packed(pending.frame.body, request.result_type)
             case Failure(_, code, text):
                 raise raised(code, text)
             case None:

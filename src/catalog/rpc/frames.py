@@ -8,7 +8,7 @@ A connection starts with the four bytes `CAT1` and a `Hello` in each direction; 
 the other's before it continues. Then it sends a `Call` for each request, and a `Cancel` if it no
 longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any order.
 `Partial` results may precede it if the call accepts them. The caller numbers its calls.
-`catalog.requests` and `catalog.rpc.codec` define the contents of the bodies, which are CBOR.
+The bodies are requests and their results as CBOR; see `catalog.rpc.codec`.
 """
 
 from __future__ import annotations

@@ -86,6 +86,11 @@ class Request(Generic[T_co]):
         """Seconds for which the request may wait for a change before it is answered."""
         return 0.0
 
+    @property
+    def result_type(self) -> Any:
+        """The type of this request's result, or its `Format`."""
+        return self.RESULT
+
     def parts(self, node: Any) -> Sequence[tuple[object, Sequence[Need]]]:
         """Return the parts about which access control decides, each with its permissions."""
         return ((self, tuple(type(self).NEEDS(self, node))),)
@@ -164,7 +169,7 @@ def request(
     """
 
     def declare(cls: C) -> C:
-        cls.RESULT = _result_of(cls)
+        cls.RESULT = result_type_of(cls)
         cls.ANSWERER = answerer
         cls.NEEDS = needs
         cls.ANY_DATACENTER = (
@@ -177,14 +182,14 @@ def request(
     return declare
 
 
-def _result_of(cls: type) -> Any:
+def result_type_of(cls: type) -> Any:
     """Return X for a subclass of `Request[X]`, also through a generic class between them."""
     for base in getattr(cls, "__orig_bases__", ()):
         origin = get_origin(base)
         if isinstance(origin, type) and issubclass(origin, Request):
             (argument,) = get_args(base)
             if origin is not Request:
-                return _result_of(origin)[argument]
+                return result_type_of(origin)[argument]
             return None if argument is NoneType else argument
     raise TypeError(f"{cls.__name__} must derive from Request[...]")
 

@@ -301,7 +301,7 @@ class Calls:
     ) -> None:
         if self._channel.full:
             await self._channel.room()  # limits the encoded answers that wait
-        body = result.data if isinstance(result, Packed) else dumps(result, request.RESULT)
+        body = result.data if isinstance(result, Packed) else dumps(result, request.result_type)
         self._channel.put(kind(number, body))
 
     def _admit(self, number: int, scope: trio.CancelScope, *, waits: bool) -> None:

@@ -7,22 +7,23 @@ change. Each result has the same form (`Reply`): the value, the index to wait af
 from __future__ import annotations
 
 import enum
-from typing import Final, Generic
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic
 
 from attrs import field, frozen
-from attrs.validators import in_, instance_of
+from attrs.validators import instance_of
 
-from catalog.features.services.values import (
-    REPLICATIONS,
-)
 from catalog.limits import (
     check_index,
     check_interval,
     seconds,
 )
-from catalog.rpc.needs import Caller
-from catalog.rpc.request import Blocking, Request, T_co
+from catalog.rpc.needs import READ, Caller, Need, Needs
+from catalog.rpc.request import Blocking, Request, T_co, result_type_of
 from catalog.unchecked import replaced
+
+if TYPE_CHECKING:
+    from catalog.store.store import Store
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""
@@ -46,11 +47,11 @@ class Reply(Generic[T_co]):
     index: int
     """Send the read again with `after=index` to wait for a change. It never decreases."""
     age: float = 0.0
-    """See `Answer.age`."""
+    """Seconds since the server's replica was last known to be current; 0: it is current."""
     known_leader: bool = True
     """True if the server knew a leader."""
     cached: bool = False
-    """See `Answer.cached`."""
+    """True if the agent answered from its cache."""
     filtered: bool = False
     """True if the caller's token may not read the whole result."""
 
@@ -77,5 +78,29 @@ class Read(Blocking, Request[Reply[T_co]]):
         default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
     )
     """Wait no longer than this (seconds); then the result is the state as it is."""
-    replication: str = field(default="", kw_only=True, validator=in_(("", *REPLICATIONS)))
-    """Read only the instances with this `Service.replication`; empty: those of both kinds."""
+
+
+@frozen
+class Query(Read[T_co]):
+    """The base class of queries: frozen attrs classes with a `run` method.
+
+    `T_co` is the type of the result. The store notes which rows `run` reads. So it knows the index
+    of the result, and for which changes a reader with `after` must wait.
+    """
+
+    NEEDS: ClassVar[Needs] = lambda query, server: query.needs(server.db)
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        if "__orig_bases__" in vars(cls):
+            cls.RESULT = result_type_of(cls)
+        elif cls.RESULT is None:
+            cls.RESULT = Reply[Any]
+
+    def run(self, db: Store) -> T_co:
+        """Return the result. It may depend on nothing but the query's fields and `db`."""
+        raise NotImplementedError
+
+    def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
+        """Return the permissions that the sender needs; by default, to read the whole feature."""
+        return (Need("feature", READ),)

@@ -11,21 +11,33 @@ until it has caught up once.
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
-from catalog.requests.writes import Write
-from catalog.rpc.request import answers
-from catalog.state.reads import FINDERS, Found, Topic
-from catalog.state.watch import WatchedRegistry
-from catalog.store.query import Consistency, Read, Reply
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
+from catalog.rpc.request import Handlers, answers, handlers_of
+from catalog.store.command import Applied, Command, Refusal
+from catalog.store.content import PREFIX, Topic
+from catalog.store.query import Consistency, Query, Reply
+from catalog.store.store import Found, Store
+from catalog.store.transactions import parts_of
+from catalog.store.versions import RaiseVersions, describe, higher
+from catalog.store.write import Write, encode
 from catalog.unchecked import replaced
-from catalog.values.commands import Transaction
-from catalog.values.results import Applied
 from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
-from quorum import ProposalError, QuorumError, Server
+from quorum import NotLeader, ProposalError, QuorumError, Server
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+
+CommonVersions: TypeAlias = Callable[[Iterable[str]], Mapping[str, int]]
+"""Returns the highest version of each feature that all these servers are known to support."""
 
 CONFIRM_SECONDS: Final = 1.0
 """Interval of the barriers that keep `age` low."""
@@ -34,11 +46,15 @@ GROUP_SECONDS_MAX: Final = 0.01
 
 
 class Replica:
-    """One server's copy of the catalog."""
+    """One server's copy of the store."""
 
-    def __init__(self, server: Server, registry: WatchedRegistry, epoch: str) -> None:
+    def __init__(
+        self, server: Server, store: Store, epoch: str, common_versions: CommonVersions
+    ) -> None:
         self.server = server
-        self.registry = registry
+        self.store = store
+        self._common_versions = common_versions
+        self._raising = trio.Lock()
         self.epoch = epoch
         self._confirmed = -inf
         """The last time at which the replica was known to be current."""
@@ -69,25 +85,78 @@ class Replica:
 
     # Requests. These methods raise the errors of `quorum`.
 
+    def handlers(self) -> Handlers:
+        """Return the handlers of all commands and queries."""
+        return {**handlers_of(self), **dict.fromkeys(self.store.schema.queries, self.read)}
+
     @answers(Write)
     async def write(self, request: Write) -> Applied:
         """Append a command to the log, unless it only reads; return once it is applied."""
-        command = request.command
-        if isinstance(command, Transaction) and command.reads_only:
+        command = self.store.command_of(request.entry)
+        if command.reads_only:
             await self.barrier()
-            return self.registry.transact(command)
+            return self.store.run(command)
         # Without this wait, each write from another connection would start its own Raft round.
         if self._proposing:
             with trio.move_on_after(GROUP_SECONDS_MAX):
                 await self._next_group.park()
         self._proposing += 1
         try:
-            applied: Applied = await self.server.propose(request.entry.data)
+            return await self._append(request.entry.data)
         finally:
             self._proposing -= 1
             if not self._proposing:
                 self._next_group.unpark_all()
+
+    async def propose(self, command: Command[Any]) -> Applied:
+        """Append a command of this server's own, which may be `internal`, to the log."""
+        return await self._append(encode(command))
+
+    async def _append(self, payload: bytes) -> Applied:
+        """Append an entry, if all servers can apply it: any other would stop them."""
+        store = self.store
+        command = store.schema.decode(payload)
+        if not store.recorded_versions or self._too_new(command):
+            await self.raise_versions()
+        if self._too_new(command):
+            if not self.server.is_leader:
+                raise NotLeader(self.server.leader)
+            await self.barrier()  # a new leader may not have applied the latest versions yet
+            if missing := self._too_new(command):
+                text = (
+                    f"the command needs {describe(missing)}, which not all servers support yet; "
+                    f"nothing changed: upgrade or remove the other servers, then send it again"
+                )
+                return Applied(store.applied, Refusal.TOO_NEW, text)
+        store.decoded[payload] = command
+        try:
+            applied: Applied = await self.server.propose(payload)
+        finally:
+            store.decoded.pop(payload, None)
         return applied
+
+    def _too_new(self, command: Command[Any]) -> dict[str, int]:
+        """Return the versions that a command needs, and that are not in force."""
+        store, missing = self.store, dict[str, int]()
+        for one in parts_of(command):
+            feature = store.feature_of(type(one))
+            if feature and one.since > max(store.version(feature), missing.get(feature, 0)):
+                missing[feature] = one.since
+        return missing
+
+    async def raise_versions(self) -> None:
+        """If this server leads, put in force the versions that all servers support."""
+        async with self._raising:
+            if self.server.is_leader and self._higher_versions():
+                await self.barrier()  # now the replica and the configuration are current
+                if raised := self._higher_versions():
+                    await self.server.propose(encode(RaiseVersions(raised)))
+                    log.info("the cluster now uses %s", describe(raised))
+
+    def _higher_versions(self) -> dict[str, int]:
+        members = self.server.statistics().members
+        common = self._common_versions(members.everyone)
+        return higher(common, self.store.recorded_versions)
 
     async def _prepare(self, consistency: Consistency, max_stale: float | None = None) -> float:
         """Wait until the replica is current enough for a read; return its maximum age."""
@@ -108,11 +177,10 @@ class Replica:
             if self._confirmed == -inf:
                 raise
 
-    @answers(*FINDERS)
-    async def read(self, read: Read[Any]) -> Reply[Any]:
+    async def read(self, read: Query[T]) -> Reply[T]:
         """Read the replica, and wait for a change if the request asks for that."""
         age = await self._prepare(read.consistency, read.max_stale)
-        found = self.registry.find(read)
+        found = self.store.find(read)
         if read.after is not None and found[1] <= read.after:
             with trio.move_on_after(read.wait):
                 found = await self._wait_above(read, read.after, found)
@@ -120,34 +188,34 @@ class Replica:
         value, index, _ = found
         return Reply(value, index, age, known_leader=self.server.leader is not None)
 
-    async def _wait_above(self, read: Read[Any], after: int, found: Found) -> Found:
+    async def _wait_above(self, read: Query[T], after: int, found: Found[T]) -> Found[T]:
         """Return what a read finds once its index is above `after`, or may have gone back."""
         if await self._is_unknown(after):
-            return self.registry.find(read)
-        restored = self.registry.restored
-        while found[1] <= after and self.registry.restored == restored:
-            await self.registry.wait_change(*found[2])
-            found = self.registry.find(read)
+            return self.store.find(read)
+        restored = self.store.restored
+        while found[1] <= after and self.store.restored == restored:
+            await self.store.wait_change(*found[2])
+            found = self.store.find(read)
         return found
 
     async def _is_unknown(self, index: int) -> bool:
-        """Return whether the log has not reached an index: it is from before a loss of all data."""
-        if index <= self.registry.applied:
+        """Return true if the index is beyond the log, as after a rebuild of the cluster."""
+        if index <= self.store.applied:
             return False
         try:
             await self.barrier()
         except ProposalError:
             return False  # without a leader this replica may just be behind
-        return index > self.registry.applied
+        return index > self.store.applied
 
     def news(self, request: Follow | FollowKeys, after: int | None) -> News | KeyNews:
         """Return the changes of a subscription after an index, which may be none."""
-        registry = self.registry
+        store = self.store
         if isinstance(request, FollowKeys):
-            return KeyNews(registry.key_update(request.prefix, after), self.age, self.epoch)
+            return KeyNews(store[KEY_TABLE].update(request.prefix, after), self.age, self.epoch)
         if after is None:
-            return News(registry.lookup(request.name, healthy=False), self.age, self.epoch)
-        return News(registry.update(request.name, after), self.age, self.epoch)
+            return News(store[SERVICE_TABLE].view(request.name), self.age, self.epoch)
+        return News(store[SERVICE_TABLE].update(request.name, after), self.age, self.epoch)
 
     @answers(Follow, FollowKeys)
     async def follow(self, request: Follow | FollowKeys) -> News | KeyNews:
@@ -158,7 +226,7 @@ class Replica:
         if not news.size:
             with trio.move_on_after(request.wait):
                 while not news.size:
-                    await self.registry.wait_change(topic_of(request))
+                    await self.store.wait_change(topic_of(request))
                     news = self.news(request, request.after)
             news = self.news(request, request.after)
         return replaced(news, held=trio.current_time() - begun)
@@ -167,5 +235,5 @@ class Replica:
 def topic_of(request: Follow | FollowKeys) -> Topic:
     """Return the topic whose changes a subscriber waits for."""
     if isinstance(request, Follow):
-        return "service", request.name
-    return "prefix", request.prefix
+        return SERVICE_TABLE.topic(BY_SERVICE, request.name)
+    return KEY_TABLE.topic(PREFIX, request.prefix)

@@ -1,307 +1,204 @@
 """The format of snapshots.
 
-Equal registries have equal snapshots, whatever the order of their registrations. So replicas can be
-compared by their snapshots. Values that follow from others are left out, and so is the history of
-changes: subscribers start again after a snapshot was restored.
+    HEADER · summary · for each table: its name, its head, its parts, an empty item · an empty item
+
+Each item is a CBOR value after its length in four bytes. So a snapshot is written and read in small
+steps, and is never in memory as a whole. Equal stores have equal snapshots, whatever the order of
+their writes. The logs of changes are left out: subscribers start again after a restore.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from attrs import frozen
 
-from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.errors import ProtocolError
-from catalog.features.acl.values import Policy, Role, Token
-from catalog.features.coordinates.values import Coordinate
-from catalog.features.history.values import HistoryEvent, RecordAgent, RecordLeader
-from catalog.features.kv.values import KeyValue
-from catalog.features.queries.values import PreparedQuery
-from catalog.features.services.values import CheckState, Instance, Node, Service
-from catalog.features.sessions.values import Session
 from catalog.rpc.codec import dumps, loads
-from catalog.store.sharing import Sharing
-from catalog.unchecked import replaced
+from catalog.store.content import BaseTable, Content
+from catalog.store.versions import describe, higher
 
-HEADER: Final = b"catalog/2\n"
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+T = TypeVar("T")
+
+HEADER: Final = b"catalog/3\n"
 """The beginning of a snapshot, with the version of its format."""
+HEADERS_OF_0_1: Final = (b"catalog/2\n", b"\xffgathering")
 LENGTH_BYTES: Final = 4
-PART_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Size of one part: a node with half a million instances."""
-KEYS_PER_PART: Final = 64
-"""They take 32 MiB with the largest values, and usually a few KiB."""
-CBOR_ARRAY: Final = 4
-"""The major type of an array (RFC 8949 section 3.1)."""
+ITEM_BYTES_MAX: Final = 512 * 1024 * 1024
+"""Size of one item: a node with half a million instances."""
+END: Final = bytes(LENGTH_BYTES)
+
+
+class UnsupportedSnapshot(ProtocolError):
+    """A snapshot is from another release, or has other features. The text is deterministic."""
 
 
 @frozen
-class InstanceRow:
-    """An instance without the data of its node."""
+class Summary:
+    """The part of a snapshot that belongs to no table."""
 
-    service: Service
-    checks: tuple[CheckState, ...]
-    create_index: int
-    modify_index: int
-
-
-@frozen
-class NodeRow:
-    """A node with its instances, sorted by service ID."""
-
-    node: Node
-    health: CheckState | None
-    checks: tuple[CheckState, ...]
-    create_index: int
-    modify_index: int
-    index: int
-    instances: tuple[InstanceRow, ...]
-
-    def joined(self) -> tuple[Instance, ...]:
-        """Return the instances with the data of their node."""
-        return tuple(
-            Instance(
-                self.node,
-                row.service,
-                self.health,
-                row.checks,
-                row.create_index,
-                row.modify_index,
-                self.checks,
-            )
-            for row in self.instances
-        )
-
-
-@frozen
-class ServicesImage:
-    """The content of `ServiceTable`."""
-
-    nodes: tuple[NodeRow, ...]
-    indexes: tuple[tuple[str, int], ...]
-    index: int
-    nodes_index: int
-    services_index: int
-    extinction_index: int
-    node_extinction_index: int
-    status_indexes: tuple[int, ...]
-    """The index of each status, in the order of `Status`."""
-
-
-@frozen
-class Tombstone:
-    """The remains of a deleted key."""
-
-    index: int
-    """Index of the deletion."""
-    stamp: int
-    """Time of the deletion, in ms by the clock of the log."""
-    lock_index: int
-
-
-@frozen
-class KeysImage:
-    """The content of `KeyTable`."""
-
-    entries: tuple[KeyValue, ...]
-    tombstones: tuple[tuple[str, Tombstone], ...]
-    """Oldest first."""
-    swept_index: int
-    swept_lock: int
-
-
-@frozen
-class SessionsImage:
-    """The content of `SessionTable`."""
-
-    sessions: tuple[Session, ...]
-    index: int
-    indexes: tuple[tuple[str, int], ...]
-    extinction_index: int
-
-
-@frozen
-class QueriesImage:
-    """The content of `QueryTable`."""
-
-    queries: tuple[PreparedQuery, ...]
-    index: int
-
-
-@frozen
-class CoordinatesImage:
-    """The content of `CoordinateTable`."""
-
-    coordinates: tuple[Coordinate, ...]
-    index: int
-
-
-@frozen
-class AccessImage:
-    """The content of `AccessTable`."""
-
-    policies: tuple[Policy, ...]
-    roles: tuple[Role, ...]
-    tokens: tuple[Token, ...]
-    index: int
-    bootstrap: int
-
-
-@frozen
-class TimelineImage:
-    """The content of `Timeline`."""
-
-    events: tuple[HistoryEvent, ...] = ()
-    acquired: tuple[HistoryEvent, ...] = ()
-    agents: tuple[RecordAgent, ...] = ()
-    leader: RecordLeader | None = None
-    leader_term: int = 0
-    offset_ms: int = 0
-    """The time of day minus the stamp, in the leader's term."""
-    complete_ms: int = 0
+    applied: int
+    clock: int
+    versions: Mapping[str, int]
+    """The recorded versions of the features."""
 
 
 @frozen
 class Image:
-    """The content of a whole registry."""
+    """The content of a snapshot, with all tables of the store that read it."""
 
-    applied: int
-    clock: int
-    """The stamp of the last entry applied, in ms."""
-    services: ServicesImage
-    keys: KeysImage
-    sessions: SessionsImage
-    delays: tuple[tuple[str, int], ...]
-    """Lock-delays that are not over: the key, and the end in ms."""
-    queries: QueriesImage
-    coordinates: CoordinatesImage
-    rules: AutopilotConfigInForce | None = None
-    """The autopilot's configuration, if an operator has changed it."""
-    access: AccessImage | None = None
-    """`None` in snapshots of versions without access control."""
-    timeline: TimelineImage | None = None
-
-    def chunks(self) -> Iterator[bytes]:
-        """Yield the snapshot: the header, then parts with their lengths, the last one empty.
-
-        The first part has everything except for nodes and keys. These follow, with one node or
-        `KEYS_PER_PART` keys in a part. The image is immutable, so this can run in any thread.
-        """
-        services, keys = replaced(self.services, nodes=()), replaced(self.keys, entries=())
-        yield HEADER + _part(replaced(self, services=services, keys=keys))
-        for node in self.services.nodes:
-            yield _part(node)
-        entries = self.keys.entries
-        for start in range(0, len(entries), KEYS_PER_PART):
-            run = entries[start : start + KEYS_PER_PART]
-            yield _part(run, tuple[KeyValue, ...])
-        yield bytes(LENGTH_BYTES)
-
-    def to_bytes(self) -> bytes:
-        """Return the snapshot in one piece."""
-        return b"".join(self.chunks())
-
-    @classmethod
-    def from_chunks(cls, chunks: Iterable[bytes], sharing: Sharing | None = None) -> Image:
-        """Read a snapshot in chunks of any size.
-
-        Raises:
-            ProtocolError: it is damaged, or has another format.
-
-        """
-        reader = ImageReader(sharing or Sharing())
-        for chunk in chunks:
-            reader.feed(chunk)
-        return reader.finish()
-
-    @classmethod
-    def from_bytes(cls, snapshot: bytes) -> Image:
-        """Read a snapshot in one piece; see `from_chunks`."""
-        return cls.from_chunks((snapshot,))
+    summary: Summary
+    contents: dict[BaseTable[Any, Any], Content[Any]]
 
 
-def _part(value: object, kind: Any = None) -> bytes:
-    data = dumps(value, kind, bytes_max=PART_BYTES_MAX)
+def snapshot_chunks(summary: Summary, contents: Iterable[Content[Any]]) -> Iterator[bytes]:
+    """Return a snapshot in chunks, which are encoded when they are read, in any thread."""
+    changed = sorted((one for one in contents if one.index), key=lambda one: one.table.name)
+    taken = [(one, one.index, *one.snapshot()) for one in changed]
+
+    def chunks() -> Iterator[bytes]:
+        yield HEADER + _item(summary, Summary)
+        for content, index, head, parts in taken:
+            yield _item((content.table.name, index), tuple[str, int])
+            yield _item(head, content.head_type)
+            for part in parts:
+                yield _item(part, content.part_type)
+            yield END
+        yield END
+
+    return chunks()
+
+
+def _item(value: object, kind: Any) -> bytes:
+    data = dumps(value, kind, bytes_max=ITEM_BYTES_MAX)
     return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
 
-class ImageReader:
-    """Reads a snapshot in chunks of any size."""
+class ItemReader(Generic[T]):
+    """Splits chunks of any size into items, and sends these to a generator that returns a `T`."""
 
-    def __init__(self, sharing: Sharing) -> None:
-        self._sharing = sharing
+    def __init__(self, consumer: Generator[None, bytes, T]) -> None:
         self._data = bytearray()
-        self._begun = self._ended = False
-        self._image: Image | None = None
-        self._nodes: list[NodeRow] = []
-        self._entries: list[KeyValue] = []
+        self._begun = False
+        self._result: T | None = None
+        self._consumer = consumer
+        next(consumer)
 
     def feed(self, chunk: bytes) -> None:
-        """Read the parts that a chunk completes.
+        """Read the items that a chunk completes.
 
         Raises:
-            ProtocolError: the snapshot is damaged, or has another format.
+            ProtocolError: the snapshot is damaged, or this server does not support it.
 
         """
-        data = self._data
+        data, start = self._data, 0
         data += chunk
-        if not self._begun and len(data) < len(HEADER):
-            return
-        start = self._begin()
-        while not self._ended and len(data) - start >= LENGTH_BYTES:
+        if not self._begun:
+            if len(data) < len(HEADER):
+                return
+            _check_header(bytes(data[: len(HEADER)]))
+            self._begun, start = True, len(HEADER)
+        while self._result is None and len(data) - start >= LENGTH_BYTES:
             begin = start + LENGTH_BYTES
             length = int.from_bytes(data[start:begin], "big")
-            if length > PART_BYTES_MAX:
+            if length > ITEM_BYTES_MAX:
                 raise ProtocolError(f"a part of {length} bytes in a snapshot; nothing was restored")
             if len(data) - begin < length:
                 break
             start = begin + length
-            if length:
-                self._take(bytes(data[begin:start]))
-            self._ended = not length
+            try:
+                self._consumer.send(bytes(data[begin:start]))
+            except StopIteration as end:
+                self._result = end.value
         del data[:start]
-        if self._ended and data:
+        if self._result is not None and data:
             raise ProtocolError("bytes after the end of a snapshot; nothing was restored")
 
-    def finish(self) -> Image:
+    def finish(self) -> T:
         """Return the content; raise `ProtocolError` if the snapshot was not complete."""
-        image = self._image
-        if not self._ended:
+        if self._result is None:
             raise ProtocolError("the snapshot ends too early; nothing was restored")
-        if image is None:
-            raise ProtocolError("a snapshot without any content; nothing was restored")
-        return replaced(
-            image,
-            services=replaced(image.services, nodes=tuple(self._nodes)),
-            keys=replaced(image.keys, entries=tuple(self._entries)),
+        return self._result
+
+
+def image_reader(db: Store, versions: Mapping[str, int], skipped: str = "") -> ItemReader[Image]:
+    """Return a reader that fills new tables; it does not change the store.
+
+    Args:
+        db: the store for which the tables are made.
+        versions: the highest versions of features that the snapshot may have.
+        skipped: the name of a table whose content is ignored.
+
+    """
+    return ItemReader(_read_image(db, versions, skipped))
+
+
+def _read_image(
+    db: Store, versions: Mapping[str, int], skipped: str
+) -> Generator[None, bytes, Image]:
+    """Receive the items one by one, and return the content after the last one."""
+    summary = _value((yield), Summary)
+    if missing := higher(summary.versions, versions):
+        raise UnsupportedSnapshot(
+            f"the snapshot needs {describe(missing)}; nothing was restored: first run a "
+            f"release with that on all servers"
         )
-
-    def _begin(self) -> int:
-        """Check the header, once; return the position of the next part."""
-        if self._begun:
-            return 0
-        header = bytes(self._data[: len(HEADER)])
-        if header != HEADER:
-            raise ProtocolError(
-                f"a snapshot of the catalog starts with {HEADER!r}, this one with {header!r}; "
-                f"nothing was restored: another version or another program wrote it"
+    contents = {table: table.create(db, table) for table in db.tables.values()}
+    while item := (yield):
+        name, index = _value(item, tuple[str, int])
+        if name not in db.tables:
+            raise UnsupportedSnapshot(
+                f"the snapshot has the table {name!r}, which is not among those of this "
+                f"server's features; nothing was restored"
             )
-        self._begun = True
-        return len(HEADER)
+        if name == skipped:
+            while (yield):
+                pass
+            continue
+        content = contents[db.tables[name]]
+        content.index = index
+        content.restore_head(_value((yield), content.head_type))
+        while item := (yield):
+            content.restore_part(_value(item, content.part_type))
+        content.restore_end(summary.applied)
+    return Image(summary, contents)
 
-    def _take(self, part: bytes) -> None:
-        if self._image is None:
-            self._image = loads(part, Image, bytes_max=PART_BYTES_MAX)
-        # A run of keys is an array, a node a map: the first byte says which.
-        elif part[0] >> 5 == CBOR_ARRAY:
-            self._entries += loads(part, tuple[KeyValue, ...], bytes_max=PART_BYTES_MAX)
-        else:
-            row = loads(part, NodeRow, bytes_max=PART_BYTES_MAX)
-            instances = tuple(self._shared(row.node.name, one) for one in row.instances)
-            self._nodes.append(replaced(row, instances=instances))
 
-    def _shared(self, node: str, row: InstanceRow) -> InstanceRow:
-        service, checks = self._sharing.instance(node, row.service, row.checks)
-        share = self._sharing.value
-        return InstanceRow(service, checks, share(row.create_index), share(row.modify_index))
+def parts_by_table(snapshot: bytes) -> dict[str, list[Any]]:
+    """Return the parts of all tables as lists and dicts, for tools that know no features."""
+
+    def read() -> Generator[None, bytes, dict[str, list[Any]]]:
+        found: dict[str, list[Any]] = {}
+        yield  # the summary
+        while item := (yield):
+            parts = found[_value(item, tuple[str, int])[0]] = []
+            yield  # the head
+            while item := (yield):
+                parts.append(_value(item, Any))
+        return found
+
+    reader = ItemReader(read())
+    reader.feed(snapshot)
+    return reader.finish()
+
+
+def _value(item: bytes, kind: Any) -> Any:
+    return loads(item, kind, bytes_max=ITEM_BYTES_MAX)
+
+
+def _check_header(header: bytes) -> None:
+    if header in HEADERS_OF_0_1:
+        raise UnsupportedSnapshot(
+            "this snapshot is from quorumkit 0.1, whose format is not read any more; nothing was "
+            "restored, and the data is unchanged: read it with that release, and write it to a "
+            "new cluster"
+        )
+    if header != HEADER:
+        raise UnsupportedSnapshot(
+            f"a snapshot of the catalog starts with {HEADER!r}, this one with {header!r}; "
+            f"nothing was restored: another version or another program wrote it"
+        )

@@ -9,19 +9,13 @@ from typing import Final
 import trio
 from attrs import Factory, define, field
 
-from catalog.cluster.operator import (
-    SNAPSHOT_CHUNK_BYTES,
-    OpenSnapshot,
-    ReadSnapshot,
-    RestoreChunk,
-    SnapshotMark,
-)
+from catalog.cluster.operator import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 from catalog.errors import Busy
 from catalog.rpc.errors import OtherServer
 from catalog.rpc.request import answers
+from catalog.store.command import Applied
 from catalog.store.replica import Replica
-from catalog.store.restore import encode_chunk
-from catalog.values.results import Applied
+from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
 
 SNAPSHOTS_MAX: Final = 2
 """Snapshots kept at the same time, each in memory."""
@@ -99,8 +93,8 @@ class Snapshots:
         """Take a snapshot that contains every write acknowledged before."""
         self._downloads.check_room()
         await self._replica.barrier()
-        registry = self._replica.registry
-        applied, chunks = registry.applied, registry.snapshot()
+        store = self._replica.store
+        applied, chunks = store.applied, store.snapshot()
         data = await trio.to_thread.run_sync(b"".join, chunks)
         return self._downloads.put(data, applied)
 
@@ -112,5 +106,5 @@ class Snapshots:
     @answers(RestoreChunk)
     async def restore(self, request: RestoreChunk) -> Applied:
         """Append a chunk to the log."""
-        applied: Applied = await self._replica.server.propose(encode_chunk(request))
-        return applied
+        chunk = AppendChunk.of(request.id, request.number, request.data, request.sha256)
+        return await self._replica.propose(chunk)

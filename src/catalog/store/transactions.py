@@ -1,130 +1,132 @@
-"""Transactions: steps that are carried out one after the other, all of them or none.
+"""Batches and transactions: several commands in one log entry.
 
-Each step sees the effects of earlier ones. After a failure the remaining steps are tried as well,
-so that the caller learns of all problems. Then the tables undo everything.
+The commands are carried out in order, and each sees the effects of earlier ones. Readers see the
+effects of none of them, or of all.
 """
 
 from __future__ import annotations
 
-from typing import Final, assert_never
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from catalog.features.kv.values import KeyValue
-from catalog.state.refusals import conflict, unknown_check, unknown_node, unknown_service
-from catalog.state.tables import Tables
+from attrs import field, frozen
+
+from catalog.store.command import Applied, Command, Refusal
 from catalog.unchecked import replaced
-from catalog.values.commands import (
-    Acquire,
-    ExpectAbsent,
-    Expectation,
-    ExpectHolder,
-    ExpectIndex,
-    Operation,
-    PutKey,
-    ReadCheck,
-    Reading,
-    ReadKey,
-    ReadNode,
-    ReadService,
-    ReadTree,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-    Release,
-    Transaction,
-)
-from catalog.values.results import Applied, Reason, Refusal, Value
 
-READ_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
-"""Size of all keys and values that a transaction reads. The last read may exceed it, the next one
-fails: so the cost of a transaction does not grow with the number of its reads."""
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+BATCH_COMMANDS_MAX: Final = 128
+"""The number of commands in a batch, or steps in a transaction; as in Consul."""
+RESULT_BYTES_MAX: Final = 4 * 1024 * 1024  # part of the replicated behaviour: it must not change
+"""Size of all results of one entry. The last read may exceed it, the next one fails: so the cost of
+a transaction does not grow with the number of its reads."""
 
 
-def transact(tables: Tables, transaction: Transaction, index: int, stamp: int) -> Applied:
-    """Carry out a transaction, or nothing of it."""
-    parts, size = [], 0
-    for step in transaction.steps:
-        values: tuple[Value, ...] = ()
-        if isinstance(step, Operation):
-            refused = tables.operate(step, index, stamp)
-            if refused is None:
-                values = outcome(tables, step)
-        elif isinstance(step, Expectation):
-            refused, values = _expect(tables, step)
-        elif size > READ_BYTES_MAX:
-            refused = Refusal.TOO_LARGE, f"a transaction returns at most {READ_BYTES_MAX} bytes"
-        else:
-            refused, values = _read(tables, step)
-            size += sum(len(one.key) + len(one.value) for one in values if type(one) is KeyValue)
-        parts.append(Applied(index, values=values) if refused is None else Applied(index, *refused))
-    failed = next((number for number, part in enumerate(parts, 1) if not part.ok), None)
-    if failed is None:
-        return Applied(index, parts=tuple(parts))
-    tables.rollback()
-    first = parts[failed - 1]
-    return Applied(
-        index,
-        first.refusal,
-        f"step {failed} of {len(parts)}: {first.detail}; nothing of the transaction was done",
-        tuple(replaced(part, values=()) for part in parts),
-    )
+def _tuple(value: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
+    return tuple(value)
 
 
-def outcome(tables: Tables, operation: Operation) -> tuple[Value, ...]:
-    """Return the value that a successful command wrote, without the part that the caller sent."""
-    found: Value | None = None
-    match operation:
-        case PutKey(key) | Acquire(key) | Release(key):
-            entry = tables.keys.get(key)
-            found = None if entry is None else replaced(entry, value=b"")
-        case RegisterNode(node):
-            found = tables.services.bare_node(node.name)
-        case RegisterService(node_name, service):
-            found = tables.services.instance(node_name, service.id)
-        case RegisterCheck(node_name, check):
-            found = tables.services.check(node_name, check.id)
-        case _:
-            pass  # it has no result
-    return () if found is None else (found,)
+class Compound(Command[tuple[Any, ...]]):
+    """A command that consists of others. Its result has the results of all of them."""
+
+    __slots__ = ()
+
+    FIELD: ClassVar[str]
+    """The name of the field with the parts."""
+
+    def __attrs_post_init__(self) -> None:
+        whole, count = f"a {type(self).__name__.lower()}", len(self.parts)
+        if not 0 < count <= BATCH_COMMANDS_MAX:
+            raise ValueError(f"{whole} has 1 to {BATCH_COMMANDS_MAX} {self.FIELD}, not {count}")
+        for one in self.parts:
+            if not isinstance(one, Command) or isinstance(one, Compound):
+                raise TypeError(f"{whole} cannot contain {one!r}, only single commands")
+
+    @property
+    def parts(self) -> tuple[Command[Any], ...]:
+        """The commands, in order."""
+        parts: tuple[Command[Any], ...] = getattr(self, self.FIELD)
+        return parts
+
+    @property
+    def reads_only(self) -> bool:  # type: ignore[override]
+        """True if no part changes anything."""
+        return all(one.reads_only for one in self.parts)
+
+    def run(self, db: Store) -> Applied:
+        """Carry out the parts, and return the outcome."""
+        raise NotImplementedError
+
+    def attempt_all(self, db: Store) -> tuple[Applied, ...]:
+        """Try each part, also after a refusal, so that the caller learns of all problems."""
+        outcomes, size = [], 0
+        for command in self.parts:
+            if size > RESULT_BYTES_MAX and command.reads_only:
+                text = f"a transaction returns at most {RESULT_BYTES_MAX} bytes"
+                outcome = Applied(db.applied, Refusal.TOO_LARGE, text)
+            else:
+                outcome = db.attempt(command)
+            if outcome.value is not None:
+                size += command.result_bytes(outcome.value)
+            outcomes.append(outcome)
+        return tuple(outcomes)
 
 
-def _read(tables: Tables, reading: Reading) -> tuple[Reason | None, tuple[Value, ...]]:
-    """Return the reason why a step cannot read its value, or the value."""
-    missing: Reason
-    found: Value | None
-    match reading:
-        case ReadKey(key, required):
-            found = tables.keys.get(key)
-            if found is None and not required:
-                return None, ()
-            missing = Refusal.UNKNOWN_KEY, f"key {key!r} does not exist"
-        case ReadTree(prefix):
-            return None, tables.keys.items(prefix)
-        case ReadNode(node):
-            found, missing = tables.services.bare_node(node), unknown_node(node)
-        case ReadService(node, service_id):
-            found = tables.services.instance(node, service_id)
-            missing = unknown_service(service_id, node)
-        case ReadCheck(node, check_id):
-            found = tables.services.check(node, check_id)
-            missing = unknown_check(check_id, node)
-        case _:
-            assert_never(reading)
-    return (missing, ()) if found is None else (None, (found,))
+@frozen
+class Batch(Compound):
+    """Several independent commands. A refused one neither undoes nor stops the others."""
+
+    FIELD: ClassVar[str] = "commands"
+
+    commands: tuple[Command[Any], ...] = field(converter=_tuple)
+
+    def run(self, db: Store) -> Applied:
+        """See `Compound.run`."""
+        parts = self.attempt_all(db)
+        for number, part in enumerate(parts, 1):
+            if not part.ok:
+                detail = f"command {number} of {len(parts)}: {part.detail}"
+                return Applied(db.applied, part.refusal, detail, parts)
+        return Applied(db.applied, parts=parts)
 
 
-def _expect(tables: Tables, expectation: Expectation) -> tuple[Reason | None, tuple[Value, ...]]:
-    """Return why an expectation is not met, or the key that it is about, without its value."""
-    key = expectation.key
-    entry = tables.keys.get(key)
-    match expectation:
-        case ExpectIndex(_, index):
-            refused = conflict(index, entry, "key %r", key)
-        case ExpectHolder(_, session):
-            held = entry is not None and entry.session == session
-            text = f"key {key!r} is not held by session {session!r}"
-            refused = None if held else (Refusal.NOT_HOLDER, text)
-        case ExpectAbsent():
-            refused = None if entry is None else (Refusal.CONFLICT, f"key {key!r} exists")
-        case _:
-            assert_never(expectation)
-    return refused, () if entry is None else (replaced(entry, value=b""),)
+@frozen
+class Transaction(Compound):
+    """Several commands that are all carried out, or none of them."""
+
+    FIELD: ClassVar[str] = "steps"
+
+    steps: tuple[Command[Any], ...] = field(converter=_tuple)
+
+    def run(self, db: Store) -> Applied:
+        """See `Compound.run`."""
+        db.in_transaction = True
+        try:
+            parts = self.attempt_all(db)
+        finally:
+            db.in_transaction = False
+        for number, part in enumerate(parts, 1):
+            if not part.ok:
+                db.undo()
+                step = f"step {number} of {len(parts)}"
+                return Applied(
+                    db.applied,
+                    part.refusal,
+                    f"{step}: {part.detail}; nothing of the transaction was done",
+                    tuple(replaced(one, value=None) for one in parts),
+                )
+        return Applied(db.applied, parts=parts)
+
+
+def parts_of(command: Command[Any]) -> tuple[Command[Any], ...]:
+    """Return the parts of a batch or transaction, or else the command itself."""
+    return command.parts if isinstance(command, Compound) else (command,)
+
+
+def batches(commands: Iterable[Command[Any]]) -> tuple[Command[Any], ...]:
+    """Return these commands, in order, in as few log entries as the limit permits."""
+    todo = tuple(commands)
+    runs = [todo[at : at + BATCH_COMMANDS_MAX] for at in range(0, len(todo), BATCH_COMMANDS_MAX)]
+    return tuple(run[0] if len(run) == 1 else Batch(run) for run in runs)

@@ -12,7 +12,8 @@ from typing import assert_never
 
 from catalog.errors import OutOfStep
 from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
-from catalog.features.services.values import RAFT, Change, ChangeKind, Delta, Instance, Update, View
+from catalog.features.services.values import RAFT, Change, Delta, Instance, Update, View
+from catalog.store.changes import ChangeKind
 
 VIEWS_MAX = 64
 """Results of `lookup` that are kept until the next update."""

@@ -140,13 +140,13 @@ class Subscriptions:
         mark = partial(client.mark, number)
         urgent = request.wait <= INTERVAL_SECONDS_MIN
         client.cursors[number] = Cursor(request, request.after, urgent, mark)
-        self._replica.registry.attach(topic_of(request), mark)
+        self._replica.store.attach(topic_of(request), mark)
         mark()
 
     def _remove(self, client: Client, number: int) -> None:
         client.changed.pop(number, None)
         if (cursor := client.cursors.pop(number, None)) is not None:
-            self._replica.registry.detach(topic_of(cursor.request), cursor.on_change)
+            self._replica.store.detach(topic_of(cursor.request), cursor.on_change)
 
     def _remove_old(self, now: float) -> None:
         while self._clients:

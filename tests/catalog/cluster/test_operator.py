@@ -6,11 +6,11 @@ import trio
 
 from catalog import Service
 from catalog.cluster.operator import TransferLeadership
-from catalog.features.sessions.requests import RenewSession
+from catalog.features.kv.commands import Acquire
+from catalog.features.sessions.table import CreateSession, RenewSession
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
 from catalog.snapshots import restore, save
-from catalog.values.commands import Acquire, CreateSession
+from catalog.store.write import Write
 
 PATIENCE = 40.0
 

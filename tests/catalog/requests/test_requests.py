@@ -59,9 +59,10 @@ from catalog.features.acl.requests import (
     Tokens,
     Verdict,
 )
-from catalog.features.acl.values import Identity, Policy, ResolvedToken, SetToken, Token
+from catalog.features.acl.tables import SetToken
+from catalog.features.acl.values import Identity, Policy, ResolvedToken, Token
 from catalog.features.acl.values import Role as AccessRole
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.gossip_services.requests import GossipServices
@@ -75,6 +76,7 @@ from catalog.features.history.requests import (
     ReportAgent,
 )
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.values import KeyDelta, KeyValue
 from catalog.features.local.requests import (
@@ -110,15 +112,14 @@ from catalog.features.services.values import (
     Service,
     View,
 )
-from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.table import GetSession, RenewSession, Sessions
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Request
+from catalog.store.command import Applied, Refusal
 from catalog.store.query import Consistency, Reply
-from catalog.values.commands import PutKey
-from catalog.values.results import Applied, Refusal
+from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 from tests.catalog.standard import REQUESTS

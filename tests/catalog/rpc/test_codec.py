@@ -11,14 +11,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.cluster.requests import Role
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ProtocolError
+from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.commands import Acquire, DeleteKey, ExpectIndex, PutKey, ReadKey, ReadTree
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.commands import RegisterCheck, RegisterService, SetNodeHealth
 from catalog.features.services.values import (
     Change,
-    ChangeKind,
     CheckState,
     Delta,
     Instance,
@@ -30,10 +33,12 @@ from catalog.features.services.values import (
     View,
     Weights,
 )
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc import codec as wire
-from catalog.values import commands, results
-from catalog.values.commands import Batch, DeleteKey, PutKey, RegisterService, SetNodeHealth
+from catalog.store.changes import ChangeKind
+from catalog.store.command import Command
+from catalog.store.transactions import Batch, Transaction
 
 NODE = Node("n1", "10.0.0.1", {"zone": "a"}, Role.SERVER, "dc2")
 HEALTH = CheckState("serfHealth", Status.PASSING, "fine")
@@ -88,10 +93,10 @@ operations = st.one_of(
     st.builds(SetNodeHealth, texts, st.sampled_from(Status), st.text(max_size=9)),
     st.builds(PutKey, texts, st.binary(max_size=9), cas=st.none() | indexes),
     st.builds(DeleteKey, texts),
-    st.builds(commands.Acquire, texts, st.binary(max_size=9), texts),
-    st.builds(commands.RegisterCheck, texts, states, texts | st.just("")),
+    st.builds(Acquire, texts, st.binary(max_size=9), texts),
+    st.builds(RegisterCheck, texts, states, texts | st.just("")),
     st.builds(
-        commands.CreateSession,
+        CreateSession,
         st.builds(
             Session,
             texts,
@@ -103,12 +108,12 @@ operations = st.one_of(
         ),
     ),
     st.builds(
-        commands.SetAutopilotConfig,
+        SetAutopilotConfig,
         st.builds(AutopilotConfig, interval=st.floats(1, 9), voters_min=st.integers(0, 9)),
         cas=st.none() | indexes,
     ),
     st.builds(
-        commands.SetCoordinates,
+        SetCoordinates,
         st.lists(
             st.builds(
                 Coordinate,
@@ -120,10 +125,10 @@ operations = st.one_of(
         ),
     ),
 )
-readings = st.builds(commands.ReadKey, texts, st.booleans()) | st.builds(commands.ReadTree, texts)
-expectations = st.builds(commands.ExpectIndex, texts, indexes)
+readings = st.builds(ReadKey, texts, st.booleans()) | st.builds(ReadTree, texts)
+expectations = st.builds(ExpectIndex, texts, indexes)
 transactions = st.builds(
-    commands.Transaction,
+    Transaction,
     st.lists(operations | readings | expectations, min_size=1, max_size=3),
 )
 
@@ -136,7 +141,7 @@ transactions = st.builds(
         st.builds(Batch, st.lists(operations, min_size=1, max_size=3)),
     )
 )
-def test_commands_round_trip(command: commands.Command) -> None:
+def test_commands_round_trip(command: Command) -> None:
     """Any command decodes to itself, and to the same bytes again."""
     payload = wire.encode(command)
 
@@ -284,7 +289,7 @@ def test_tags_are_frozen() -> None:
 def test_a_request_that_is_not_exactly_a_command_is_refused(plain: Any) -> None:
     """Wrong types, values, tags, fields and shapes all raise the same error."""
     with pytest.raises(ProtocolError):
-        wire.loads(cbor2.dumps(plain), commands.Command, validate=True)
+        wire.loads(cbor2.dumps(plain), Command, validate=True)
 
 
 @pytest.mark.parametrize(
@@ -330,7 +335,7 @@ def test_damage_gives_the_one_error_or_another_command(data: st.DataObject) -> N
     at = data.draw(st.integers(0, len(payload) - 1))
     payload[at] ^= data.draw(st.integers(1, 255))
     try:
-        command = wire.loads(bytes(payload), commands.Command, validate=True)
+        command = wire.loads(bytes(payload), Command, validate=True)
     except ProtocolError:
         return
 

@@ -13,17 +13,17 @@ import quorum
 from catalog.cluster.leader_hint import HINT_SECONDS, HINT_WRITES_MIN, LeaderHint
 from catalog.cluster.operator import Peer, PeersReport, ReadSnapshot
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
+from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
-from catalog.requests.writes import Write
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
 from catalog.rpc.forward import (
     Forwarder,
     ServerRoute,
     shuffled,
 )
+from catalog.store.command import Applied
 from catalog.store.query import Consistency
-from catalog.values.commands import PutKey
-from catalog.values.results import Applied
+from catalog.store.write import Write
 
 WRITE = Write(PutKey("k", b"v"))
 READ = Get("k")

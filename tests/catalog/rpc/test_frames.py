@@ -25,7 +25,8 @@ from catalog.rpc.frames import (
     decode,
     encode,
 )
-from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
+from catalog.store.transactions import BATCH_COMMANDS_MAX
+from tests.catalog.stores import SCHEMA
 
 NUMBERS = st.integers(-(2**63), 2**63 - 1)
 FRAMES = st.one_of(
@@ -95,6 +96,6 @@ def test_tags_are_refused_before_they_are_decoded():
 
 def test_commands_are_counted_before_they_are_validated():
     """Validating one may take milliseconds."""
-    data = cbor2.dumps({"commands": [None] * (BATCH_COMMANDS_MAX + 1)})
+    data = cbor2.dumps({"type": "batch", "commands": [None] * (BATCH_COMMANDS_MAX + 1)})
     with pytest.raises(ProtocolError, match="129 commands"):
-        loads(data, Batch, validate=True)
+        SCHEMA.decode(data, validate=True)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
-from catalog.state.registry import Registry
-from catalog.values.commands import SetAutopilotConfig
-from catalog.values.results import Applied, Refusal
+from catalog.store.command import Applied, Refusal
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 

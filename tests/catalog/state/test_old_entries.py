@@ -4,29 +4,30 @@ from __future__ import annotations
 
 from contextlib import suppress
 from random import Random
-from typing import Any, get_args
+from typing import Any
 
 import attrs
 import pytest
+from catalog.state.tables import Tables
 
 from catalog.errors import ProtocolError
 from catalog.features.coordinates import values as coordinates
 from catalog.features.kv import values as keys
+from catalog.features.kv.commands import PutKey
 from catalog.features.queries import values as prepared_queries
 from catalog.features.services import checks
 from catalog.features.services import values as services
 from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.commands import RegisterNode, RegisterService, SetCheck
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions import values as sessions
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
-from catalog.state.tables import Tables
-from catalog.values import commands
-from catalog.values.commands import Batch, Command, Operation, PutKey, SetCheck, Transaction
-from catalog.values.results import Refusal
+from catalog.store.command import Command, Refusal
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import encode
+from tests.catalog.stores import OPERATIONS, Registry
 from tests.simulation.registry.extremes import Extremes
 
-NODE = commands.RegisterNode(Node("a", "10.0.0.1"))
+NODE = RegisterNode(Node("a", "10.0.0.1"))
 
 
 def refuse(*_: Any) -> None:
@@ -51,7 +52,7 @@ def refuse_everything(monkeypatch):
 def draw(seed: int, count: int) -> list[bytes]:
     """Return extreme commands, among them all kinds of operations."""
     extremes = Extremes(Random(seed))
-    kinds = [*get_args(Operation) * (count // 20), Batch, Transaction, Transaction]
+    kinds = [*OPERATIONS * (count // 20), Batch, Transaction, Transaction]
     payloads = [encode(NODE)]
     for kind in Random(seed).sample(kinds, len(kinds)):
         with suppress(ProtocolError):  # it is too large: the caller gets this error
@@ -81,7 +82,7 @@ def test_the_longest_service_id_leaves_room_for_its_checks(registry, write):
     """The check of such a service can be reported."""
     service = Service("web", "x" * 960, checks=[TtlCheck(10)])
     (check_id,) = service.named_checks()
-    write(registry, NODE, commands.RegisterService("a", service))
+    write(registry, NODE, RegisterService("a", service))
     (answer,) = write(registry, SetCheck("a", check_id, Status.PASSING))
 
     assert answer.ok
@@ -101,7 +102,7 @@ def test_a_fault_in_a_command_changes_nothing_and_stops_no_server(registry, writ
     with monkeypatch.context() as patch:
         patch.setattr(Tables, "operate", faulty)
         (answer,) = write(registry, PutKey("k", b"v"))
-    assert Refusal.FAILED is answer.refusal
+    assert Refusal.FAILED == answer.refusal
     assert registry.get("k") is None
     assert len(before) == len(registry.to_bytes())
 

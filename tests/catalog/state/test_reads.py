@@ -6,24 +6,18 @@ from collections.abc import Callable
 
 import pytest
 
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
 from catalog.features.services.values import Node, Service
-from catalog.features.sessions.requests import GetSession, Sessions
+from catalog.features.sessions.table import CreateSession, GetSession, Sessions
 from catalog.features.sessions.values import Session
-from catalog.state.registry import Registry
-from catalog.values.commands import (
-    CreateSession,
-    PutKey,
-    RegisterNode,
-    RegisterService,
-    SetCoordinates,
-    SetNodeHealth,
-)
-from catalog.values.results import Applied
+from catalog.store.command import Applied
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 EAST = {"zone": "east"}

@@ -3,27 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from catalog.errors import ProtocolError
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.queries import Services
-from catalog.features.services.values import ChangeKind, Delta, Node, Service
-from catalog.state.registry import Registry
-from catalog.values.commands import (
-    Batch,
-    DeleteKey,
+from catalog.features.services.commands import (
+    UNKNOWN_NODE,
     DeregisterNode,
     DeregisterService,
-    Operation,
-    PutKey,
     RegisterNode,
     RegisterService,
     SetCheck,
     SetNodeHealth,
 )
-from catalog.values.results import Applied, Refusal
+from catalog.features.services.queries import Services
+from catalog.features.services.values import Delta, Node, Service
+from catalog.store.changes import ChangeKind
+from catalog.store.command import Applied, Command, Refusal
+from catalog.store.transactions import Batch
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")
@@ -41,7 +42,7 @@ def test_a_refused_command_stops_no_server(registry: Registry, write: Write) -> 
     """Impossible and invalid commands get a refusal, and the next entry is applied."""
     answers = write(registry, SetCheck("n1", "c", Status.PASSING), b"noise", *UP)
 
-    expected = [Refusal.UNKNOWN_NODE, Refusal.MALFORMED, None, None, None]
+    expected = [UNKNOWN_NODE, Refusal.MALFORMED, None, None, None]
     assert expected == [answer.refusal for answer in answers]
     assert registry.applied == 5
 
@@ -61,7 +62,7 @@ def test_a_batch_names_the_part_that_was_refused(registry: Registry, write: Writ
         registry, Batch([PutKey("k", b"1"), PutKey("k", b"2", cas=0), PutKey("l", b"")])
     )
 
-    assert Refusal.CONFLICT is answer.refusal
+    assert Refusal.CONFLICT == answer.refusal
     assert answer.detail.startswith("command 2 of 3: key 'k' is at index 1")
     assert [part.ok for part in answer.parts] == [True, False, True]
     assert registry.get("l") is not None
@@ -135,9 +136,9 @@ def test_a_restored_registry_is_equal(registry: Registry, write: Write) -> None:
 
 def test_snapshots_do_not_depend_on_the_order_of_registration(write: Write) -> None:
     """Registries that hold the same have the same bytes, whichever came first in an entry."""
-    nodes: list[Operation] = [RegisterNode(Node(name, "10.0.0.1")) for name in ("n1", "n2")]
-    services: list[Operation] = [RegisterService(name, Service("web")) for name in ("n1", "n2")]
-    keys: list[Operation] = [PutKey("a", b""), PutKey("b", b"")]
+    nodes: list[Command[Any]] = [RegisterNode(Node(name, "10.0.0.1")) for name in ("n1", "n2")]
+    services: list[Command[Any]] = [RegisterService(name, Service("web")) for name in ("n1", "n2")]
+    keys: list[Command[Any]] = [PutKey("a", b""), PutKey("b", b"")]
     one, other = Registry(), Registry()
     write(one, Batch(nodes + services + keys))
     write(other, Batch(nodes[::-1] + services[::-1] + keys[::-1]))

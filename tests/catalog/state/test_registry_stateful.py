@@ -9,49 +9,45 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from catalog.errors import ProtocolError
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.kv.queries import Get, Items
-from catalog.features.queries.requests import GetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.features.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
-from catalog.features.services.values import CheckState, Node, Service
-from catalog.features.sessions.requests import GetSession, Sessions
-from catalog.features.sessions.values import Behaviour, Session
-from catalog.rpc.codec import decode, encode
-from catalog.state.registry import Registry
-from catalog.store.query import Read
-from catalog.values.commands import (
+from catalog.features.kv.commands import (
     Acquire,
-    Batch,
-    Command,
-    CreateSession,
     DeleteKey,
-    DeleteQuery,
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
-    DestroySession,
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
-    Operation,
     PutKey,
     ReadKey,
+    Release,
+)
+from catalog.features.kv.queries import Get, Items
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.queries.requests import GetQuery
+from catalog.features.queries.table import DeleteQuery, SetQuery
+from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    Release,
     SetCheck,
-    SetCoordinates,
     SetNodeHealth,
-    SetQuery,
-    Transaction,
 )
-from catalog.values.results import Applied
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import CheckState, Node, Service
+from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
+from catalog.features.sessions.values import Behaviour, Session
+from catalog.store.command import Applied, Command
+from catalog.store.query import Read
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import encode
 from catalog.watch.cache import Cache
 from quorum.core.messages import Entries
+from tests.catalog.stores import Registry, decode
 
 NODES = ("n1", "n2")
 NAMES = ("web", "db", "mail")
@@ -93,7 +89,7 @@ keys = st.sampled_from(KEYS)
 values = st.sampled_from((b"1", b"2"))
 sessions = st.sampled_from(SESSIONS)
 cas = st.none() | st.integers(0, 40)
-catalog_operations: st.SearchStrategy[Operation] = st.one_of(
+catalog_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(RegisterService, nodes, services),
     st.builds(RegisterService, nodes, services),
     st.builds(SetCheck, nodes, st.sampled_from(CHECKS), statuses, outputs),
@@ -125,7 +121,7 @@ catalog_operations: st.SearchStrategy[Operation] = st.one_of(
     ),
     st.just(DeleteQuery("q")),
 )
-key_operations: st.SearchStrategy[Operation] = st.one_of(
+key_operations: st.SearchStrategy[Command[Any]] = st.one_of(
     st.builds(
         CreateSession,
         st.builds(
@@ -451,7 +447,7 @@ class RegistryMachine(RuleBasedStateMachine):
         for read in READS:
             value, index, topics = registry.find(read)
             found.append((value.instances if isinstance(read, Lookup) else value, index, topics))
-        return found, registry._tables.keys.swept_index
+        return found, registry[KEY_TABLE].swept_index
 
     def check_model(self, index: int, stamp: int, command: Command | None, ok: bool) -> None:
         """Do the same to the model, and compare the answer."""

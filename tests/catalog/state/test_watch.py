@@ -8,23 +8,24 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from catalog.features.gossip_services.view import Topic
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
+from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
 from catalog.features.services.values import Node, Service
-from catalog.state.reads import Topic
-from catalog.state.watch import WatchedRegistry
-from catalog.values.commands import DeleteKey, PutKey, RegisterNode, RegisterService, SetNodeHealth
-from catalog.values.results import Applied
+from catalog.store.command import Applied
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 
 
 @pytest.fixture
-def watched() -> WatchedRegistry:
+def watched() -> Registry:
     """An empty registry."""
-    return WatchedRegistry()
+    return Registry()
 
 
-async def woken(nursery: trio.Nursery, watched: WatchedRegistry, *topics: Topic) -> list[Topic]:
+async def woken(nursery: trio.Nursery, watched: Registry, *topics: Topic) -> list[Topic]:
     """Wait for topics, a task each; return the list of those woken as it grows."""
     found: list[Topic] = []
 
@@ -74,7 +75,7 @@ async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> 
 async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) -> None:
     """Any value may have changed."""
     found = await woken(nursery, watched, ("key", "a"), ("prefix", "b"), ("nodes", ""))
-    watched.restore(WatchedRegistry().to_bytes())
+    watched.restore(Registry().to_bytes())
     await wait_all_tasks_blocked()
 
     assert len(found) == 3

@@ -10,29 +10,24 @@ from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.cluster.operator import SNAPSHOT_CHUNK_BYTES, RestoreChunk
+from catalog.cluster.operator import RestoreChunk
 from catalog.errors import ProtocolError
+from catalog.features.kv.commands import LOCK_DELAYED, Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.queries import Get, Keys
 from catalog.features.services.checks import TtlCheck
+from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Checks, Lookup, Nodes, Services
 from catalog.features.services.values import Node, Service
+from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
-from catalog.rpc.codec import dumps, encode
+from catalog.rpc.codec import dumps
 from catalog.store import restore as restoring
-from catalog.store.restore import CHUNK_MARK, RestorableRegistry, encode_chunk
+from catalog.store.command import Refusal
+from catalog.store.restore import CHUNK_MARK, SNAPSHOT_CHUNK_BYTES, encode_chunk
 from catalog.store.snapshot import Image
-from catalog.values.commands import (
-    Acquire,
-    CreateSession,
-    DeleteKey,
-    DestroySession,
-    PutKey,
-    RegisterNode,
-    RegisterService,
-    Release,
-)
-from catalog.values.results import Refusal
+from catalog.store.write import encode
 from quorum.core.messages import Entries
+from tests.catalog.stores import Registry
 
 NODE = Node("n1", "10.0.0.1")
 
@@ -56,7 +51,7 @@ def session(name):
 @pytest.fixture
 def old():
     """A registry whose log was long."""
-    registry = RestorableRegistry()
+    registry = Registry()
     registry.applied = 1000
     written(registry, RegisterNode(NODE), RegisterService("n1", Service("web")))
     written(registry, PutKey("a", b"1"), PutKey("b", b"2"), CreateSession(session("s")))
@@ -67,7 +62,7 @@ def old():
 @pytest.fixture
 def new():
     """A registry of another cluster, whose log has just begun."""
-    registry = RestorableRegistry()
+    registry = Registry()
     written(registry, RegisterNode(NODE), RegisterService("n1", Service("db")), PutKey("c", b"3"))
     return registry
 
@@ -121,7 +116,7 @@ def test_invalid_status_indexes_stop_no_server(old, new):
 def test_a_snapshot_of_a_restored_registry_is_its_own(old, new):
     """Restoring twice changes nothing but the indexes."""
     written(new, *pieces(old.to_bytes()))
-    copy = RestorableRegistry()
+    copy = Registry()
     copy.restore(new.to_bytes())
 
     assert new.to_bytes() == copy.to_bytes()
@@ -156,7 +151,7 @@ def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
 
     (early,) = written(new, Acquire("slow", b"", session="w"), stamp=6_999)
     (late,) = written(new, Acquire("slow", b"", session="w"), stamp=7_000)
-    assert Refusal.LOCK_DELAYED is early.refusal
+    assert LOCK_DELAYED == early.refusal
     assert late.ok
 
 
@@ -180,7 +175,7 @@ def test_invalid_chunks_change_nothing(old, new, how):
     before = new.find(Keys())
     answers = written(new, *spoilt(chunks)[how])
 
-    assert Refusal.MALFORMED is answers[-1].refusal
+    assert Refusal.MALFORMED == answers[-1].refusal
     assert "begin again" in answers[-1].detail
     assert before == new.find(Keys())
     assert written(new, *chunks)[-1].ok
@@ -201,7 +196,7 @@ def test_an_oversized_snapshot_is_refused(old, new, monkeypatch):
 @given(st.data())
 def test_replicas_are_equal_however_the_log_is_cut(data):
     """The test varies run lengths, restarts from snapshots, and interleaves other commands."""
-    source = RestorableRegistry()
+    source = Registry()
     written(
         source, RegisterNode(NODE), PutKey("a", b"x" * 200), RegisterService("n1", Service("w"))
     )
@@ -211,7 +206,7 @@ def test_replicas_are_equal_however_the_log_is_cut(data):
         log += [encode(PutKey("k", b"1"))] * data.draw(st.integers(0, 2))
     if data.draw(st.booleans()):
         del log[data.draw(st.integers(0, len(log) - 1))]
-    one, two = RestorableRegistry(), RestorableRegistry()
+    one, two = Registry(), Registry()
     run = (1, (1,) * len(log), (7,) * len(log), bytes(len(log)), tuple(log))
     answers = list(one.apply(Entries(*run)))
     others = []
@@ -219,7 +214,7 @@ def test_replicas_are_equal_however_the_log_is_cut(data):
         stop = data.draw(st.integers(two.applied + 1, len(log)))
         others += two.apply(Entries(*run).slice(two.applied + 1, stop + 1))
         if data.draw(st.booleans()):
-            copy = RestorableRegistry()
+            copy = Registry()
             copy.restore(two.to_bytes())
             two = copy
 
@@ -281,4 +276,4 @@ def test_chunks_are_compressed_in_the_log(new):
     assert len(encode_chunk(chunk)) < SNAPSHOT_CHUNK_BYTES // 10
 
     (answer,) = new.apply(Entries(4, (1,), (0,), bytes(1), (CHUNK_MARK + dumps(chunk),)))
-    assert Refusal.MALFORMED is answer.refusal
+    assert Refusal.MALFORMED == answer.refusal

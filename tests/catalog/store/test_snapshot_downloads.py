@@ -7,9 +7,9 @@ from hashlib import sha256
 import pytest
 import trio
 
-from catalog.cluster.operator import SNAPSHOT_CHUNK_BYTES
 from catalog.errors import Busy
 from catalog.rpc.errors import OtherServer
+from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot_downloads import KEPT_SECONDS, SnapshotDownloads
 
 DATA = bytes(range(256)) * (2 * SNAPSHOT_CHUNK_BYTES // 256) + b"rest"

@@ -6,38 +6,45 @@ from collections.abc import Callable
 
 import pytest
 
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.features.services.checks import Status
-from catalog.features.services.values import CheckState, Node, Service
-from catalog.features.sessions.values import Session
-from catalog.state.registry import Registry
-from catalog.values.commands import (
+from catalog.features.kv.commands import (
+    LOCK_DELAYED,
+    NOT_HOLDER,
+    UNKNOWN_KEY,
     Acquire,
-    CreateSession,
     DeleteKey,
-    DeregisterNode,
-    DestroySession,
     ExpectAbsent,
     ExpectHolder,
     ExpectIndex,
     PutKey,
-    ReadCheck,
     ReadKey,
+    ReadTree,
+)
+from catalog.features.queries.table import SetQuery
+from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.checks import Status
+from catalog.features.services.commands import (
+    UNKNOWN_CHECK,
+    UNKNOWN_NODE,
+    UNKNOWN_SERVICE,
+    DeregisterNode,
+    ReadCheck,
     ReadNode,
     ReadService,
-    ReadTree,
     RegisterCheck,
     RegisterNode,
     RegisterService,
-    SetAutopilotConfig,
-    SetCoordinates,
     SetNodeHealth,
-    SetQuery,
-    Transaction,
 )
-from catalog.values.results import Applied, Refusal
+from catalog.features.services.values import CheckState, Node, Service
+from catalog.features.sessions.table import CreateSession, DestroySession
+from catalog.features.sessions.values import Session
+from catalog.store.command import Applied, Refusal
+from catalog.store.transactions import Transaction
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")
@@ -112,7 +119,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
         ),
     )
 
-    assert Refusal.CONFLICT is answer.refusal
+    assert Refusal.CONFLICT == answer.refusal
     assert answer.detail.startswith("step 9 of 10: key 'a'")
     refused = [number for number, part in enumerate(answer.parts) if not part.ok]
     assert [8, 9] == refused
@@ -120,7 +127,7 @@ def test_nothing_remains_of_a_transaction_that_fails(full: Registry, write: Writ
     assert not full.drain()
     after = Registry()
     after.restore(before)
-    write(after, b"noise")  # an entry that does nothing either
+    write(after, DeleteKey("gone"))  # an entry that does nothing either
     assert after.to_bytes() == full.to_bytes()
 
 
@@ -140,19 +147,19 @@ def test_the_delay_holds_within_a_transaction(full: Registry, write: Write) -> N
     write(full, CreateSession(Session("t", "n1")))
     (answer,) = write(full, Transaction([DestroySession("s"), Acquire("lock", b"", "t")]))
 
-    assert Refusal.LOCK_DELAYED is answer.refusal
+    assert LOCK_DELAYED == answer.refusal
     assert full.get("lock").session == "s"
 
 
 @pytest.mark.parametrize(
     ("step", "refusal"),
     [
-        (ReadKey("x"), Refusal.UNKNOWN_KEY),
-        (ReadNode("x"), Refusal.UNKNOWN_NODE),
-        (ReadService("n1", "x"), Refusal.UNKNOWN_SERVICE),
-        (ReadCheck("n1", "x"), Refusal.UNKNOWN_CHECK),
+        (ReadKey("x"), UNKNOWN_KEY),
+        (ReadNode("x"), UNKNOWN_NODE),
+        (ReadService("n1", "x"), UNKNOWN_SERVICE),
+        (ReadCheck("n1", "x"), UNKNOWN_CHECK),
         (ExpectIndex("a", 5), Refusal.CONFLICT),
-        (ExpectHolder("a", "s"), Refusal.NOT_HOLDER),
+        (ExpectHolder("a", "s"), NOT_HOLDER),
         (ExpectAbsent("a"), Refusal.CONFLICT),
     ],
 )
@@ -163,4 +170,4 @@ def test_a_missing_value_fails_the_transaction(
     transaction = Transaction([step])
 
     assert transaction.reads_only
-    assert refusal is full.transact(transaction).refusal
+    assert refusal is full.run(transaction).refusal

@@ -7,19 +7,16 @@ from typing import Any
 
 import pytest
 
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
-from catalog.values.commands import (
-    BATCH_COMMANDS_MAX,
-    Batch,
-    DeleteKey,
+from catalog.features.services.commands import (
     DeregisterNode,
-    PutKey,
     RegisterNode,
     RegisterService,
     SetCheck,
-    batches,
 )
-from catalog.values.results import Applied, Refusal
+from catalog.store.command import Applied, Refusal
+from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, batches
 
 
 @pytest.mark.parametrize(

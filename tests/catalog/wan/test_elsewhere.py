@@ -18,14 +18,14 @@ from dns.rcode import Rcode
 
 import rumor
 from catalog import Agent, Service, connect
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.interfaces.cli import main
 from catalog.interfaces.dns.server import DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.writes import Write
-from catalog.values.commands import SetQuery
+from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
 from quorum import Config
 

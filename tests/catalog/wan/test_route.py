@@ -12,13 +12,13 @@ from attrs import define, field
 from catalog.cluster.metadata import AgentMetadata, KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.errors import Indeterminate, NoLeader, NoPath, NoServers
+from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Register
 from catalog.features.services.values import Service
-from catalog.requests.writes import Write
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.errors import ConnectionLost, Unreachable
-from catalog.values.commands import PutKey
+from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute
 from catalog.wan.view import WanMember, WanView

@@ -11,7 +11,6 @@ from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
 from catalog.features.services.checks import Status
 from catalog.features.services.values import (
     Change,
-    ChangeKind,
     CheckState,
     Delta,
     Instance,
@@ -19,6 +18,7 @@ from catalog.features.services.values import (
     Service,
     View,
 )
+from catalog.store.changes import ChangeKind
 from catalog.watch.cache import Cache, KeyCache
 
 

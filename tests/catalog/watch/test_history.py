@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from catalog.watch.history import History
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.features.services.values import Change, ChangeKind, Instance, Node, Service
-from catalog.watch.history import History
+from catalog.features.services.values import Change, Instance, Node, Service
+from catalog.store.changes import ChangeKind
 
 INSTANCE = Instance(Node("n1", "10.0.0.1"), Service("web"), None, (), 1, 1)
 

@@ -9,16 +9,18 @@ import pytest
 import trio
 
 from catalog.errors import NoServers
-from catalog.features.services.values import ChangeKind, Node, Service
-from catalog.state.watch import WatchedRegistry
+from catalog.features.kv.commands import PutKey
+from catalog.features.services.commands import RegisterNode, RegisterService
+from catalog.features.services.values import Node, Service
+from catalog.store.changes import ChangeKind
 from catalog.unchecked import replaced
-from catalog.values.commands import PutKey, RegisterNode, RegisterService
 from catalog.watch import server as subscriptions
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Multiplexer
 from catalog.watch.requests import Follow, FollowMany
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
 from tests.catalog.replicas import LocalReplica
+from tests.catalog.stores import Registry
 
 NODE = RegisterNode(Node("n", "10.0.0.1"))
 
@@ -251,7 +253,7 @@ async def test_a_reader_that_paused_notices_a_new_cluster(replica, subscribing, 
     web = aiter(subscribing)
     await anext(web)
     await trio.sleep(20)
-    replica.registry = WatchedRegistry()
+    replica.registry = Registry()
     replica.restart("another epoch")
     replica.do(NODE, register("web", 3))
 

@@ -11,15 +11,8 @@ from trio.testing import wait_all_tasks_blocked
 
 from catalog.errors import NoServers
 from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
-from catalog.features.services.values import (
-    Change,
-    ChangeKind,
-    Delta,
-    Instance,
-    Node,
-    Service,
-    View,
-)
+from catalog.features.services.values import Change, Delta, Instance, Node, Service, View
+from catalog.store.changes import ChangeKind
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import Follow, KeyNews, News

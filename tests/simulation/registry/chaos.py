@@ -34,7 +34,7 @@ import rumor
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.checks import Status
-from catalog.values.commands import DeregisterCheck, DeregisterService
+from catalog.features.services.commands import DeregisterCheck, DeregisterService
 from catalog.watch.subscriptions import Subscription
 from quorum.testing.simulation.linearizability import unexplained
 from tests.catalog.features.local.comparison import difference
@@ -320,7 +320,7 @@ class Trial:
         """All servers have the same catalog."""
         for agent in agents:
             if agent.replica is not None:
-                registry = agent.replica.registry
+                registry = agent.replica.store
                 if registry.applied != self.observer.truth.applied:
                     raise Violation("Convergence", f"{agent.name} is at {registry.applied}")
                 self.observer.compare(agent.name, registry)

@@ -15,8 +15,11 @@ from typing import Any, TypeVar, Union, get_args, get_origin
 
 import attrs
 
-from catalog.rpc.codec import EncodedCommand, encode
-from catalog.values.commands import Command
+from catalog.rpc.codec import Encoded
+from catalog.store.command import Command
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import encode
+from tests.catalog.stores import COMMANDS
 
 __all__ = ["Extremes", "Impossible"]
 
@@ -121,12 +124,14 @@ class Extremes:
             lengths = sorted({longest, random.randint(0, 3), 1, 0}, reverse=True)
             values = [self.draw(arguments[0]) for _ in range(lengths[0])]
             return [tuple(values[:length]) for length in lengths]
+        if origin is Command:
+            return [self.draw(random.choice(COMMANDS))]
         if origin is Mapping:
             pairs = [(f"{self.draw(str)[:100]}{n}", self.draw(arguments[1])) for n in range(3)]
             return [dict(pairs[:length]) for length in (3, 1, 0)]
-        if kind is EncodedCommand:
-            command = self.draw(random.choice(get_args(Command)))
-            return [EncodedCommand(encode(command), command)]
+        if kind is Encoded:
+            command = self.draw(random.choice((*COMMANDS, Batch, Transaction)))
+            return [Encoded(encode(command), command)]
         if not attrs.has(kind):
             raise Impossible(f"there is no case for the type {kind}")
         return [self._instance(kind)]

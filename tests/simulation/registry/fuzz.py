@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 import trio
 from attrs import evolve, frozen
@@ -26,10 +26,10 @@ from catalog.cluster.operator import ReadSnapshot, RemovePeer, RestoreChunk
 from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
-from catalog.requests.writes import Write
 from catalog.rpc.request import Request
-from catalog.values.commands import Command
+from catalog.store.write import Write
 from tests.catalog.standard import REQUESTS
+from tests.catalog.stores import COMMANDS
 from tests.simulation.registry.extremes import Extremes
 
 __all__ = ["FuzzReport", "fuzz"]
@@ -95,16 +95,16 @@ async def fuzz(directory: Path, *, requests: int, seed: int = 0) -> FuzzReport:
 
 async def _states(agents: Sequence[Any]) -> set[bytes]:
     """Return the servers' states at one index; the agents keep writing their checks."""
-    registries = [agent.node.server.replica.registry for agent in agents]
+    registries = [agent.node.server.db for agent in agents]
     with trio.fail_after(START_SECONDS_MAX):
         while len({one.applied for one in registries}) > 1:  # noqa: ASYNC110
             await trio.sleep(0.01)
-    return {one.to_bytes() for one in registries}
+    return {b"".join(one.snapshot()) for one in registries}
 
 
 async def _send(address: str, extremes: Extremes, numbers: range, outcomes: Counter[str]) -> None:
     kinds = [kind for kind in REQUESTS if kind not in SPARED]
-    kinds += [Write] * len(get_args(Command))  # each type of command is a type of request
+    kinds += [Write] * (len(COMMANDS) + 2)  # each type of command is a type of request
     async with catalog.connect(address) as client:
         for number in numbers:
             request = _quick(extremes.draw(kinds[number % len(kinds)]))

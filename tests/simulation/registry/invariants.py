@@ -33,9 +33,9 @@ from attrs import define, field, frozen
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, Service, View
 from catalog.features.sessions.values import Session
-from catalog.state.registry import Registry
-from catalog.values.results import Applied
+from catalog.store.command import Applied
 from quorum.core.messages import Entries
+from tests.catalog.stores import Registry
 
 __all__ = ["Invariants", "Violation"]
 
@@ -176,12 +176,12 @@ class Invariants:
         """Note what an entry changed."""
         now = self.now()
         ended = self._ended(now)
-        for kind, name in self.truth.drain().topics:
-            if kind == "service":
+        for table, kind, name in sorted(self.truth.drain()):
+            if (table, kind) == ("services", "service"):
                 view = self.truth.lookup(name, healthy=False)
                 self.services[name].note(index, now, view.instances)
                 self.counts["changes of services"] += 1
-            elif kind == "key":
+            elif (table, kind) == ("keys", "key"):
                 entry = self.truth.get(name)
                 old = self.keys[name].at(index, None)
                 assert old is None or isinstance(old, KeyValue)

@@ -18,7 +18,7 @@ from attrs import define, field, frozen
 
 import quorum
 import rumor
-from catalog import STANDARD, RunningNode
+from catalog import STANDARD, Feature, RunningNode
 from catalog.api import Catalog
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
@@ -29,17 +29,16 @@ from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch
-from catalog.state.registry import Registry
-from catalog.state.tables import Tables
+from catalog.store.command import Applied
 from catalog.store.replica import Replica
-from catalog.store.restore import RestorableRegistry
-from catalog.values.results import Applied
+from catalog.store.snapshot import Image
 from catalog.wan.pool import Pool
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, SnapshotMark
 from quorum.machine.state_machine import SnapshotData
 from quorum.net.link import Receiver
 from quorum.storage.memory_storage import MemoryStorage
+from tests.catalog.stores import Registry
 from tests.simulation.registry.loops import Process
 from tests.simulation.registry.network import (
     Connections,
@@ -112,11 +111,11 @@ class Disk(MemoryStorage):
         await super().save_snapshot(mark, data if isinstance(data, bytes) else b"".join(data))
 
 
-class WatchedMachine(RestorableRegistry):
+class WatchedMachine(Registry):
     """A registry that reports every step to a watcher."""
 
-    def __init__(self, name: str, watch: Watcher) -> None:
-        super().__init__()
+    def __init__(self, name: str, watch: Watcher, features: Sequence[Feature]) -> None:
+        super().__init__(features)
         self._name, self._watch = name, watch
 
     def apply(self, entries: Entries) -> Sequence[Applied]:
@@ -128,8 +127,8 @@ class WatchedMachine(RestorableRegistry):
             self._watch.failure = self._watch.failure or error
         return answers
 
-    def _put_in_place(self, tables: Tables, applied: int, clock: int) -> None:
-        super()._put_in_place(tables, applied, clock)
+    def _install(self, image: Image) -> None:
+        super()._install(image)
         self._watch.restored()
 
 

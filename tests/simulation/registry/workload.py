@@ -24,10 +24,10 @@ from catalog.features.kv.queries import Get
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import TtlCheck
 from catalog.features.services.values import Change, Service, View
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
 from catalog.store.query import Consistency
-from catalog.values.commands import CreateSession
+from catalog.store.write import Write
 from catalog.watch.subscriptions import KeySubscription, Subscription
 from quorum.testing.simulation.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation

@@ -14,11 +14,11 @@ from catalog import Guard, Handlers, RunningNode, RunningServer
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
-from catalog.features.acl.facts import RegistryFacts
 from catalog.features.acl.requests import Authorize, ChangeAccess, ResolveToken
 from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver, Resolver
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
-from catalog.features.acl.values import SetToken, Token
+from catalog.features.acl.tables import SetToken
+from catalog.features.acl.values import Token
 from catalog.rpc.needs import OPEN, Caller
 from catalog.rpc.request import Answerer, Handler, Request, handlers_of
 from catalog.store.query import Consistency
@@ -118,8 +118,7 @@ class ServerGuard(Guard):
         stale = getattr(request, "consistency", None) is Consistency.STALE
         if request.ANSWERER is Answerer.LEADER and not stale:
             self._server.check_leader()  # only the leader decides, and only once
-        place: Any = RegistryFacts(self._server.node.name, self._server.db)
-        return await self._authorizer.answer(handler, place, request)
+        return await self._authorizer.answer(handler, self._server, request)
 
     async def run(self) -> None:
         """Maintain the tokens while this server leads."""

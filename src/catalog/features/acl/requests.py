@@ -7,17 +7,21 @@ Servers answer them from the replicated state. In a data centre that uses the to
 from __future__ import annotations
 
 import enum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.features.acl.values import AccessCommand, Policy, ResolvedToken, Role, Token
+from catalog import Query
+from catalog.features.acl.tables import AccessCommand, AccessTables
+from catalog.features.acl.values import Policy, ResolvedToken, Role, Token
 from catalog.limits import check_name, check_optional_name, check_text
 from catalog.rpc.needs import OPEN, READ, WRITE, Access, Need, need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.store.query import Read
-from catalog.values.results import Applied
+from catalog.store.command import Applied
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 QUESTIONS_MAX: Final = 64
 """Questions in one `Authorize`, as in Consul."""
@@ -25,26 +29,38 @@ QUESTIONS_MAX: Final = 64
 
 @request(needs=need("acl", READ))
 @frozen
-class Tokens(Read[tuple[Token, ...]]):
+class Tokens(Query[tuple[Token, ...]]):
     """Return all tokens, or one; secrets are hidden from readers that may not write tokens."""
 
     accessor: str = field(default="", validator=check_optional_name)
 
+    def run(self, db: Store) -> tuple[Token, ...]:
+        """See `Query.run`."""
+        return AccessTables(db).tokens(self.accessor)
+
 
 @request(needs=need("acl", READ))
 @frozen
-class Policies(Read[tuple[Policy, ...]]):
+class Policies(Query[tuple[Policy, ...]]):
     """Return all policies, or the one with an ID or name."""
 
     policy: str = field(default="", validator=check_optional_name)
 
+    def run(self, db: Store) -> tuple[Policy, ...]:
+        """See `Query.run`."""
+        return AccessTables(db).policies(self.policy)
+
 
 @request(needs=need("acl", READ))
 @frozen
-class Roles(Read[tuple[Role, ...]]):
+class Roles(Query[tuple[Role, ...]]):
     """Return all roles, or the one with an ID or name."""
 
     role: str = field(default="", validator=check_optional_name)
+
+    def run(self, db: Store) -> tuple[Role, ...]:
+        """See `Query.run`."""
+        return AccessTables(db).roles(self.role)
 
 
 @request(Answerer.LEADER, repeatable=False, needs=need("acl", WRITE))

@@ -21,7 +21,7 @@ import quorum
 from catalog.errors import NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
-from catalog.features.acl.tables import AccessTable
+from catalog.features.acl.tables import TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
 from catalog.rpc.needs import Access
 from catalog.rpc.request import Ask
@@ -54,7 +54,7 @@ def permissions_of(resolved: ResolvedToken, default: Access) -> Permissions:
     return Permissions(((one.name, one.rules) for one in resolved.policies), default)
 
 
-def not_found(table: AccessTable) -> TokenNotFound:
+def not_found(table: AccessTables) -> TokenNotFound:
     """Return the error for an unknown token, in Consul's words."""
     if table.bootstrap:
         return TokenNotFound(NOT_FOUND)
@@ -87,8 +87,8 @@ class ReplicaResolver:
     _initial: str = ""
     """The configured management token, which a new leader creates in a moment."""
     _callers: dict[str, Holder] = Factory(dict)
-    _known: tuple[AccessTable, int] | None = None
-    """The table, and its index, from which the callers were made."""
+    _known: tuple[int, int] | None = None
+    """`Store.restored` and the index of the tables when the callers were made."""
 
     async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """See `Resolver.find`."""
@@ -106,16 +106,16 @@ class ReplicaResolver:
         if caller is None and compare_digest(secret.encode(), self._initial.encode()):
             with trio.move_on_after(REFRESH_SECONDS):
                 while (caller := self._find(secret)) is None:
-                    await self._replica.registry.wait_change(("access", ""))
+                    await self._replica.store.wait_change(TOKEN_TABLE.topic())
         if caller is None:
-            raise not_found(self._replica.registry.tables.access)
+            raise not_found(AccessTables(self._replica.store))
         return caller
 
     def _find(self, secret: str) -> Holder | None:
-        table = self._replica.registry.tables.access
-        known = self._known
-        if known is None or known[0] is not table or known[1] != table.index:
-            self._callers, self._known = {}, (table, table.index)
+        store = self._replica.store
+        table = AccessTables(store)
+        if self._known != (state := (store.restored, table.index)):
+            self._callers, self._known = {}, state
         caller = self._callers.get(secret)
         if caller is None:
             token = table.by_secret(secret)
@@ -130,17 +130,17 @@ class ReplicaResolver:
     @contextmanager
     def watching(self, secret: str, ended: Callable[[], object]) -> Iterator[None]:
         """See `Resolver.watching`."""
-        registry, topic = self._replica.registry, ("access", "")
+        store, topic = self._replica.store, TOKEN_TABLE.topic("secret", secret)
 
         def look() -> None:
-            if registry.tables.access.by_secret(secret) is None:
+            if AccessTables(store).by_secret(secret) is None:
                 ended()
 
-        registry.attach(topic, look)
+        store.attach(topic, look)
         try:
             yield
         finally:
-            registry.detach(topic, look)
+            store.detach(topic, look)
 
 
 @define(eq=False, repr=False)  # its fields contain secrets

@@ -33,20 +33,17 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.resolver import REFRESH_SECONDS, not_found, permissions_of
 from catalog.features.acl.rules import NAMED, UNNAMED
-from catalog.features.acl.values import (
-    ANONYMOUS,
-    EVERYWHERE,
-    AccessCommand,
+from catalog.features.acl.tables import (
+    TOKEN_TABLE,
+    AccessTables,
     BootstrapAccess,
     DeleteToken,
-    ResolvedToken,
-    Token,
 )
-from catalog.rpc.codec import encode
+from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, Token
 from catalog.rpc.needs import Access
 from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
+from catalog.store.command import Applied
 from catalog.store.replica import Replica
-from catalog.values.results import Applied
 
 log = logging.getLogger("catalog")
 
@@ -64,6 +61,7 @@ class AccessServer:
         self, replica: Replica, config: AccessConfig, *, datacenter: str, directory: Path | None
     ) -> None:
         self._replica = replica
+        self._tables = AccessTables(replica.store)
         self._config = config
         self._datacenter = datacenter
         self._reset = None if directory is None else directory / RESET_FILE
@@ -73,10 +71,10 @@ class AccessServer:
         """Append a command to the log. A token cannot delete itself."""
         command = request.command
         if isinstance(command, DeleteToken):
-            own = self._replica.registry.tables.access.by_secret(request.acl_token)
+            own = self._tables.by_secret(request.acl_token)
             if own is not None and own.accessor == command.accessor:
                 raise ValueError("Deletion of the request's authorization token is not permitted")
-        return await self._propose(command)
+        return await self._replica.propose(command)
 
     @answers(Bootstrap)
     async def bootstrap(self, request: Bootstrap) -> Token:
@@ -84,12 +82,12 @@ class AccessServer:
         await self._replica.barrier()
         token = _management(request.secret or str(uuid4()), "Bootstrap Token (Global Management)")
         reset = None if self._reset is None else await trio.to_thread.run_sync(_number, self._reset)
-        applied = await self._propose(BootstrapAccess(token, reset))
+        applied = await self._replica.propose(BootstrapAccess(token, reset))
         if not applied.ok:
             raise PermissionDenied(f"Permission denied: {applied.detail}")
         if reset is not None and self._reset is not None:
             await trio.to_thread.run_sync(self._reset.unlink)
-        (created,) = self._replica.registry.tables.access.tokens(token.accessor)
+        (created,) = self._tables.tokens(token.accessor)
         source = CALLER_ADDRESS.get() or "this agent"
         log.warning("access control was bootstrapped from %s: token %s", source, token.accessor)
         return created
@@ -100,7 +98,7 @@ class AccessServer:
         # Without a leader, agents still need the permissions for requests that they answer alone.
         with trio.move_on_after(REFRESH_SECONDS / 2), suppress(quorum.QuorumError):
             await self._replica.barrier()
-        table, token = self._replica.registry.tables.access, self._find(request)
+        table, token = self._tables, self._find(request)
         place = request.valid_in or self._datacenter
         if token is None or (token.expires is not None and token.expires <= time()):
             raise not_found(table)
@@ -109,7 +107,7 @@ class AccessServer:
         return table.resolve(token, place)
 
     def _find(self, request: ResolveToken) -> Token | None:
-        table = self._replica.registry.tables.access
+        table = self._tables
         if request.accessor:
             return next(iter(table.tokens(request.accessor)), None)
         return table.by_secret(request.acl_token or ANONYMOUS.secret)
@@ -132,34 +130,29 @@ class AccessServer:
 
     async def run(self) -> None:
         """Create the management token, and delete expired ones, while this server leads."""
-        registry = self._replica.registry
         await repeat_while_leading(
             self._replica.server,
             self._maintain_tokens,
-            wait_change=lambda: registry.wait_change(("access", "")),
+            wait_change=lambda: self._replica.store.wait_change(TOKEN_TABLE.topic()),
         )
 
     async def _maintain_tokens(self) -> float:
         """Do what is due; return the seconds until the next token expires."""
         await self._replica.barrier()
-        table, secret = self._replica.registry.tables.access, self._config.initial_management
+        table, secret = self._tables, self._config.initial_management
         if secret and table.by_secret(secret) is None:
             token = _management(secret, "Initial Management Token")
-            await self._propose(BootstrapAccess(token, table.bootstrap or None))
+            await self._replica.propose(BootstrapAccess(token, table.bootstrap or None))
             log.info("the management token of the configuration was created")
         now, next_expiry = time(), inf
         for token in table.tokens():
             if token.expires is None:
                 continue
             if token.expires <= now:
-                await self._propose(DeleteToken(token.accessor))
+                await self._replica.propose(DeleteToken(token.accessor))
             else:
                 next_expiry = min(next_expiry, token.expires - now)
         return max(next_expiry, EXPIRY_SECONDS_MIN)
-
-    async def _propose(self, command: AccessCommand) -> Applied:
-        applied: Applied = await self._replica.server.propose(encode(command))
-        return applied
 
 
 DEFAULTS: Final = {"allow": Access.WRITE, "deny": Access.DENY}

@@ -1,233 +1,284 @@
-"""The table of tokens, policies and roles.
+"""The tables of tokens, policies and roles, and their commands.
 
-Each command is a log entry of its own and changes one row at the end. So there is nothing to undo.
-Links to policies and roles that were deleted since are left out when a token is resolved.
+The built-in policies and the anonymous token are not stored until they are changed. Links to
+policies and roles that were deleted since are left out when a token is resolved.
 """
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, assert_never
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias, TypeVar
 
-from attrs import Factory, define
+from attrs import field, frozen
+from attrs.validators import instance_of
 
+from catalog import Command, Refusal, Refuse, Table, check_cas
 from catalog.features.acl.values import (
     ANONYMOUS,
     BUILT_IN,
     EVERYWHERE,
     MANAGEMENT,
-    AccessCommand,
-    BootstrapAccess,
-    DeletePolicy,
-    DeleteRole,
-    DeleteToken,
     Policy,
     ResolvedToken,
     Role,
-    SetPolicy,
-    SetRole,
-    SetToken,
     Token,
 )
-from catalog.state.refusals import conflict
-from catalog.state.rows import written
-from catalog.store.snapshot import AccessImage
+from catalog.limits import (
+    check_index,
+    check_name,
+)
 from catalog.unchecked import replaced
-from catalog.values.results import Reason, Refusal
 
-W = TypeVar("W", Policy, Role)
+if TYPE_CHECKING:
+    from catalog import Store
 
 
-@define
-class AccessTable:
-    """Policies and roles by ID, tokens by accessor ID."""
+Named = TypeVar("Named", Policy, Role)
 
-    index: int = 0
-    """Index of the last change."""
-    bootstrap: int = 0
-    """Index of the last bootstrap; 0: there was none."""
-    _policies: dict[str, Policy] = Factory(lambda: dict(BUILT_IN))
-    _roles: dict[str, Role] = Factory(dict)
-    _tokens: dict[str, Token] = Factory(lambda: {ANONYMOUS.accessor: ANONYMOUS})
-    _accessors: dict[str, str] = Factory(lambda: {ANONYMOUS.secret: ANONYMOUS.accessor})
-    """The accessor IDs by secret."""
+UNKNOWN_ACCESS: Final = "unknown token, policy or role"
+IS_BUILT_IN: Final = "built in"
+"""The codes of refusals; the second means that a built-in row cannot be changed in this way."""
 
-    # Reads.
+
+@frozen
+class LastBootstrap:
+    """The last creation of a management token without any permission."""
+
+    accessor: str
+    create_index: int = 0
+    modify_index: int = 0
+
+
+POLICY_TABLE: Final = Table("acl-policies", Policy, "id")
+ROLE_TABLE: Final = Table("acl-roles", Role, "id")
+TOKEN_TABLE: Final = Table("acl-tokens", Token, "accessor", {"secret": lambda one: [one.secret]})
+BOOTSTRAP_TABLE: Final = Table("acl-bootstrap", LastBootstrap, key="")
+ACCESS_TABLES: Final = (POLICY_TABLE, ROLE_TABLE, TOKEN_TABLE, BOOTSTRAP_TABLE)
+
+
+@frozen
+class AccessTables:
+    """Reads the tables together with the built-in rows."""
+
+    _db: Store
+
+    @property
+    def index(self) -> int:
+        """Index of the last change."""
+        return max(self._db[table].index for table in ACCESS_TABLES)
+
+    @property
+    def bootstrap(self) -> int:
+        """Index of the last bootstrap; 0: there was none."""
+        last = self._db[BOOTSTRAP_TABLE].get()
+        return 0 if last is None else last.create_index
+
+    def policy(self, policy_id: str) -> Policy | None:
+        """Return the policy with an ID, or `None`."""
+        return self._db[POLICY_TABLE].get(policy_id) or BUILT_IN.get(policy_id)
 
     def policies(self, wanted: str = "") -> tuple[Policy, ...]:
         """Return all policies by ID, or the one with this ID or name."""
-        return _selected(self._policies, wanted)
+        return _selected((*BUILT_IN.values(), *self._db[POLICY_TABLE].all()), wanted)
 
     def roles(self, wanted: str = "") -> tuple[Role, ...]:
         """Return all roles by ID, or the one with this ID or name."""
-        return _selected(self._roles, wanted)
+        return _selected(self._db[ROLE_TABLE].all(), wanted)
+
+    def token(self, accessor: str) -> Token | None:
+        """Return the token with an accessor ID, or `None`."""
+        built_in = ANONYMOUS if accessor == ANONYMOUS.accessor else None
+        return self._db[TOKEN_TABLE].get(accessor) or built_in
 
     def tokens(self, accessor: str = "") -> tuple[Token, ...]:
         """Return all tokens by accessor ID, or one."""
         if accessor:
-            return tuple(filter(None, [self._tokens.get(accessor)]))
-        return tuple(token for _, token in sorted(self._tokens.items()))
+            return tuple(filter(None, [self.token(accessor)]))
+        by_accessor = {one.accessor: one for one in (ANONYMOUS, *self._db[TOKEN_TABLE].all())}
+        return tuple(token for _, token in sorted(by_accessor.items()))
 
     def by_secret(self, secret: str) -> Token | None:
         """Return the token with a secret, also if it has expired; `None`: there is none."""
-        return self._tokens.get(self._accessors.get(secret, ""))
+        built_in = ANONYMOUS if secret == ANONYMOUS.secret else None
+        return next(iter(self._db[TOKEN_TABLE].where("secret", secret)), built_in)
 
     def resolve(self, token: Token, datacenter: str) -> ResolvedToken:
         """Return a token with its roles, and with all policies that are valid in a data centre."""
-        roles = tuple(self._roles[one] for one in token.roles if one in self._roles)
+        roles = tuple(filter(None, map(self._db[ROLE_TABLE].get, token.roles)))
         policies: dict[str, Policy] = {}
         linking: tuple[Token | Role, ...] = (token, *roles)
         for one in linking:
-            linked = (self._policies[link] for link in one.policies if link in self._policies)
+            linked = filter(None, map(self.policy, one.policies))
             for policy in (*linked, *(identity.policy for identity in one.identities)):
                 if not policy.datacenters or datacenter in (*policy.datacenters, EVERYWHERE):
                     policies[policy.name] = policy
         return ResolvedToken(token, tuple(policies.values()), roles)
 
-    # Commands.
 
-    def change(self, command: AccessCommand, index: int) -> Reason | None:
-        """Carry out a command; return `None`, or why it was refused."""
-        match command:
-            case SetPolicy(policy):
-                refused = self._set_policy(policy, command.cas, index)
-            case SetRole(role):
-                refused = self._set_role(role, command.cas, index)
-            case SetToken(token):
-                refused = self._set_token(token, command.cas, index)
-            case DeletePolicy(policy_id):
-                if policy_id in BUILT_IN:
-                    return _built_in(f"policy {BUILT_IN[policy_id].name!r}")
-                refused = _delete(self._policies, policy_id, "policy")
-            case DeleteRole(role_id):
-                refused = _delete(self._roles, role_id, "role")
-            case DeleteToken(accessor):
-                if accessor == ANONYMOUS.accessor:
-                    return _built_in("the anonymous token")
-                token = self._tokens.get(accessor, ANONYMOUS)
-                refused = _delete(self._tokens, accessor, "token")
-                if refused is None:
-                    del self._accessors[token.secret]
-            case BootstrapAccess(token, reset):
-                if self.bootstrap and reset != self.bootstrap:
-                    return Refusal.CONFLICT, (
-                        f"ACL bootstrap no longer allowed (reset index: {self.bootstrap})"
-                    )
-                refused = self._set_token(
-                    replaced(token, policies=(MANAGEMENT.id,)), cas=0, index=index
-                )
-                if refused is None:
-                    self.bootstrap = index
-            case _:
-                assert_never(command)
-        if refused is None:
-            self.index = index
-        return refused
+class _Change(Command[None]):
+    """A command that servers propose for the requests `ChangeAccess` and `Bootstrap`."""
 
-    def _set_policy(self, new: Policy, cas: int | None, index: int) -> Reason | None:
-        old = self._policies.get(new.id)
-        refused = _check_row(self._policies, new, old, cas)
-        if refused is not None:
-            return refused
+    __slots__ = ()
+    internal: ClassVar[bool] = True
+
+
+@frozen
+class SetPolicy(_Change):
+    """Add a policy, or replace the one with its ID."""
+
+    policy: Policy = field(validator=instance_of(Policy))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+    """See `check_cas`."""
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        new = self.policy
+        _check_row(AccessTables(db).policies(), new, self.cas)
         usual = BUILT_IN.get(new.id)
         if usual is not None and (new.rules, new.datacenters) != (usual.rules, ()):
-            return _built_in(f"the rules of policy {usual.name!r}")
-        self._policies[new.id] = written(new, old, index)
-        return None
+            raise _built_in(f"the rules of policy {usual.name!r}")
+        db[POLICY_TABLE].put(new)
 
-    def _set_role(self, new: Role, cas: int | None, index: int) -> Reason | None:
-        old = self._roles.get(new.id)
-        refused = _check_row(self._roles, new, old, cas)
-        policies = _linked(self._policies, new.policies)
-        if refused is None and not isinstance(policies, tuple):
-            refused = _unknown("policy", policies)
-        if refused is None:
-            self._roles[new.id] = written(replaced(new, policies=policies), old, index)
-        return refused
 
-    def _set_token(self, new: Token, cas: int | None, index: int) -> Reason | None:
-        old = self._tokens.get(new.accessor)
-        if refused := conflict(cas, old, "token %r", new.accessor):
-            return refused
-        if self._accessors.get(new.secret, new.accessor) != new.accessor:
-            return Refusal.ID_TAKEN, "the secret is in use; nothing changed: choose another one"
-        fixed = ("secret", "expires", "local")
-        if old is not None and any(getattr(old, one) != getattr(new, one) for one in fixed):
-            return Refusal.CONFLICT, (
-                f"the secret, expiry and locality of token {new.accessor!r} cannot change; nothing "
-                f"changed: create another token"
-            )
-        policies, roles = _linked(self._policies, new.policies), _linked(self._roles, new.roles)
-        if not isinstance(policies, tuple):
-            return _unknown("policy", policies)
-        if not isinstance(roles, tuple):
-            return _unknown("role", roles)
-        token = replaced(new, policies=policies, roles=roles)
-        self._tokens[new.accessor] = written(token, old, index)
-        self._accessors[new.secret] = new.accessor
-        return None
+@frozen
+class SetRole(_Change):
+    """Add a role, or replace the one with its ID."""
 
-    # Snapshots.
+    role: Role = field(validator=instance_of(Role))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
 
-    def image(self) -> AccessImage | None:
-        """Return the content of this table in canonical order; `None`: it was never changed."""
-        if not self.index:
-            return None
-        return AccessImage(self.policies(), self.roles(), self.tokens(), self.index, self.bootstrap)
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        tables = AccessTables(db)
+        _check_row(tables.roles(), self.role, self.cas)
+        policies = _linked(tables.policies(), self.role.policies, "policy")
+        db[ROLE_TABLE].put(replaced(self.role, policies=policies))
 
-    @classmethod
-    def from_image(cls, image: AccessImage | None) -> AccessTable:
-        """Return the table with this content."""
-        if image is None:
-            return cls()
-        return cls(
-            image.index,
-            image.bootstrap,
-            {one.id: one for one in image.policies},
-            {one.id: one for one in image.roles},
-            {one.accessor: one for one in image.tokens},
-            {one.secret: one.accessor for one in image.tokens},
+
+@frozen
+class SetToken(_Change):
+    """Add a token, or replace the one with its accessor ID; its secret and expiry never change."""
+
+    token: Token = field(validator=instance_of(Token))
+    cas: int | None = field(default=None, kw_only=True, validator=check_index)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        _set_token(db, self.token, self.cas)
+
+
+@frozen
+class DeletePolicy(_Change):
+    """Delete a policy; its tokens and roles stay, without it."""
+
+    policy: str = field(validator=check_name)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        if self.policy in BUILT_IN:
+            raise _built_in(f"policy {BUILT_IN[self.policy].name!r}")
+        if db[POLICY_TABLE].delete(self.policy) is None:
+            raise _unknown("policy", self.policy)
+
+
+@frozen
+class DeleteRole(_Change):
+    """Delete a role; its tokens stay, without it."""
+
+    role: str = field(validator=check_name)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        if db[ROLE_TABLE].delete(self.role) is None:
+            raise _unknown("role", self.role)
+
+
+@frozen
+class DeleteToken(_Change):
+    """Delete a token."""
+
+    accessor: str = field(validator=check_name)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        if self.accessor == ANONYMOUS.accessor:
+            raise _built_in("the anonymous token")
+        if db[TOKEN_TABLE].delete(self.accessor) is None:
+            raise _unknown("token", self.accessor)
+
+
+@frozen
+class BootstrapAccess(_Change):
+    """Create the first token that may do everything; possible once, and again after a reset."""
+
+    token: Token = field(validator=instance_of(Token))
+    reset: int | None = field(default=None, validator=check_index)
+    """The index of the last bootstrap, which proves access to the leader's data directory."""
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        last = AccessTables(db).bootstrap
+        if last and self.reset != last:
+            raise Refuse(f"ACL bootstrap no longer allowed (reset index: {last})", Refusal.CONFLICT)
+        _set_token(db, replaced(self.token, policies=(MANAGEMENT.id,)), cas=0)
+        db[BOOTSTRAP_TABLE].delete()  # so that the new row has its own `create_index`
+        db[BOOTSTRAP_TABLE].put(LastBootstrap(self.token.accessor))
+
+
+AccessCommand: TypeAlias = (
+    SetPolicy | SetRole | SetToken | DeletePolicy | DeleteRole | DeleteToken | BootstrapAccess
+)
+
+
+def _set_token(db: Store, new: Token, cas: int | None) -> None:
+    tables = AccessTables(db)
+    old = tables.token(new.accessor)
+    check_cas(cas, old, "token %r", new.accessor)
+    if (tables.by_secret(new.secret) or new).accessor != new.accessor:
+        raise Refuse("the secret is in use; nothing changed: choose another one", Refusal.ID_TAKEN)
+    fixed = ("secret", "expires", "local")
+    if old is not None and any(getattr(old, one) != getattr(new, one) for one in fixed):
+        raise Refuse(
+            f"the secret, expiry and locality of token {new.accessor!r} cannot change; nothing "
+            f"changed: create another token",
+            Refusal.CONFLICT,
         )
+    policies = _linked(tables.policies(), new.policies, "policy")
+    roles = _linked(tables.roles(), new.roles, "role")
+    db[TOKEN_TABLE].put(replaced(new, policies=policies, roles=roles))
 
 
-def _selected(rows: dict[str, W], wanted: str) -> tuple[W, ...]:
-    if wanted in rows:
-        return (rows[wanted],)
-    return tuple(row for _, row in sorted(rows.items()) if wanted in ("", row.name))
+def _selected(rows: Iterable[Named], wanted: str) -> tuple[Named, ...]:
+    """Return all rows by ID, or the one with this ID or name; a later row hides an earlier one."""
+    by_id = {row.id: row for row in rows}
+    if wanted in by_id:
+        return (by_id[wanted],)
+    return tuple(row for _, row in sorted(by_id.items()) if wanted in ("", row.name))
 
 
-def _linked(rows: dict[str, W], links: tuple[str, ...]) -> tuple[str, ...] | str:
-    """Return the IDs for IDs or names, without repetitions; or a text that is neither."""
-    found: dict[str, None] = {}
+def _linked(rows: tuple[Named, ...], links: tuple[str, ...], what: str) -> tuple[str, ...]:
+    """Return the IDs for IDs or names, without repetitions; refuse a text that is neither."""
+    ids = {row.name: row.id for row in rows} | {row.id: row.id for row in rows}
     for link in links:
-        rows_found = _selected(rows, link)
-        if not rows_found:
-            return link
-        found[rows_found[0].id] = None
-    return tuple(found)
+        if link not in ids:
+            raise _unknown(what, link)
+    return tuple(dict.fromkeys(ids[link] for link in links))
 
 
-def _check_row(rows: dict[str, W], new: W, old: W | None, cas: int | None) -> Reason | None:
+def _check_row(rows: tuple[Named, ...], new: Named, cas: int | None) -> None:
     """Refuse a row with another index than expected, or with the name of another one."""
     what = type(new).__name__.lower()
-    if refused := conflict(cas, old, f"{what} %r", new.id):
-        return refused
-    if any(one.name == new.name and one.id != new.id for one in rows.values()):
-        return Refusal.ID_TAKEN, (
-            f"a {what} with name {new.name!r} already exists; nothing changed: choose another name"
+    check_cas(cas, next((one for one in rows if one.id == new.id), None), f"{what} %r", new.id)
+    if any(one.name == new.name and one.id != new.id for one in rows):
+        raise Refuse(
+            f"a {what} with name {new.name!r} already exists; nothing changed: choose another name",
+            Refusal.ID_TAKEN,
         )
-    return None
 
 
-def _delete(rows: dict[str, Any], id: str, what: str) -> Reason | None:
-    if id not in rows:
-        return _unknown(what, id)
-    del rows[id]
-    return None
+def _unknown(what: str, id: str) -> Refuse:
+    return Refuse(f"{what} {id!r} does not exist; nothing changed", UNKNOWN_ACCESS)
 
 
-def _unknown(what: str, id: str) -> Reason:
-    return Refusal.UNKNOWN_ACCESS, f"{what} {id!r} does not exist; nothing changed"
-
-
-def _built_in(what: str) -> Reason:
-    return Refusal.BUILT_IN, f"{what} cannot be changed or deleted; nothing changed"
+def _built_in(what: str) -> Refuse:
+    return Refuse(f"{what} cannot be changed or deleted; nothing changed", IS_BUILT_IN)

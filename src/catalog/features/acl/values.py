@@ -7,7 +7,7 @@ stands for the usual policy of a service or a node. `catalog.access` decides wit
 from __future__ import annotations
 
 import re
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 from uuid import UUID
 
 from attrs import Attribute, field, frozen
@@ -15,7 +15,6 @@ from attrs.validators import in_, instance_of
 
 from catalog.features.acl.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.limits import (
-    check_index,
     check_name,
     check_names,
     check_text,
@@ -204,63 +203,3 @@ class ResolvedToken:
 
 
 # Commands. Each is a log entry of its own, never a part of a batch or a transaction.
-
-
-@frozen
-class SetPolicy:
-    """Add a policy, or replace the one with its ID."""
-
-    policy: Policy = field(validator=instance_of(Policy))
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-    """See `catalog.values.commands`."""
-
-
-@frozen
-class SetRole:
-    """Add a role, or replace the one with its ID."""
-
-    role: Role = field(validator=instance_of(Role))
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-
-
-@frozen
-class SetToken:
-    """Add a token, or replace the one with its accessor ID; its secret and expiry never change."""
-
-    token: Token = field(validator=instance_of(Token))
-    cas: int | None = field(default=None, kw_only=True, validator=check_index)
-
-
-@frozen
-class DeletePolicy:
-    """Delete a policy; its tokens and roles stay, without it."""
-
-    policy: str = field(validator=check_name)
-
-
-@frozen
-class DeleteRole:
-    """Delete a role; its tokens stay, without it."""
-
-    role: str = field(validator=check_name)
-
-
-@frozen
-class DeleteToken:
-    """Delete a token."""
-
-    accessor: str = field(validator=check_name)
-
-
-@frozen
-class BootstrapAccess:
-    """Create the first token that may do everything; possible once, and again after a reset."""
-
-    token: Token = field(validator=instance_of(Token))
-    reset: int | None = field(default=None, validator=check_index)
-    """The index of the last bootstrap, which proves access to the leader's data directory."""
-
-
-AccessCommand: TypeAlias = (
-    SetPolicy | SetRole | SetToken | DeletePolicy | DeleteRole | DeleteToken | BootstrapAccess
-)

@@ -12,13 +12,11 @@ from typing import Final
 import trio
 
 from catalog import Part, RunningServer
-from catalog.cluster.leader_task import check_leader
 from catalog.cluster.operator import UpdateCoordinate
-from catalog.errors import Busy
+from catalog.errors import Busy, Refused
+from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.rpc.codec import encode
 from catalog.rpc.request import answers
-from catalog.values.commands import COORDINATES_MAX, SetCoordinates
 from quorum import QuorumError
 
 log = logging.getLogger("catalog")
@@ -33,7 +31,7 @@ class CoordinateBatches(Part):
     """The coordinates that wait to be written."""
 
     def __init__(self, server: RunningServer) -> None:
-        self._server = server.raft
+        self._server = server
         self._interval = server.node.config.coordinate_interval / 3
         self._waiting: dict[str, Coordinate] = {}
 
@@ -41,7 +39,7 @@ class CoordinateBatches(Part):
     async def update(self, request: UpdateCoordinate) -> None:
         """Write a coordinate with the next batch; it is lost if the leader stops before that."""
         coordinate = request.coordinate
-        check_leader(self._server)
+        self._server.check_leader()
         if len(self._waiting) >= WAITING_MAX and coordinate.node not in self._waiting:
             raise Busy(f"the coordinates of {WAITING_MAX} nodes wait to be written")
         self._waiting[coordinate.node] = coordinate
@@ -50,7 +48,7 @@ class CoordinateBatches(Part):
         """Write the waiting coordinates until cancelled."""
         while True:
             await trio.sleep(self._interval)
-            if not self._server.is_leader:
+            if not self._server.raft.is_leader:
                 self._waiting.clear()
             for _ in range(FLUSH_COMMANDS_MAX):
                 names = list(islice(self._waiting, COORDINATES_MAX))
@@ -58,7 +56,7 @@ class CoordinateBatches(Part):
                     break
                 batch = tuple(self._waiting.pop(name) for name in names)
                 try:
-                    await self._server.propose(encode(SetCoordinates(batch)))
-                except QuorumError as error:
+                    await self._server.do(SetCoordinates(batch))
+                except (QuorumError, Refused) as error:
                     log.info("%d coordinates were not written: %s", len(batch), error)
                     break

@@ -3,50 +3,66 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from math import inf
-from typing import TypeVar
+from typing import TYPE_CHECKING, Final
 
+from attrs import field, frozen
+from attrs.validators import deep_iterable, instance_of, max_len, min_len
+
+from catalog import Command, Query, Table
 from catalog.features.coordinates.values import Coordinate
-from catalog.state.rows import Rows, Table
-from catalog.store.snapshot import CoordinatesImage
+from catalog.features.services.table import SERVICE_TABLE
+from catalog.features.services.values import Instance, NodeView
+from catalog.limits import (
+    check_optional_name,
+)
+from catalog.rpc.needs import FILTERED, WRITE, Need
+from catalog.rpc.request import request
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from catalog import Store
 
 
-class CoordinateTable(Table[Coordinate]):
-    """Coordinates by node."""
+COORDINATES_MAX = 128
+"""The number of coordinates in a command."""
 
-    def set(self, coordinate: Coordinate) -> None:
-        """Store the coordinate of a node."""
-        if self._rows.get(coordinate.node) != coordinate:
-            self._rows.set(coordinate.node, coordinate)
 
-    def forget(self, node: str) -> None:
-        """Delete the coordinate of a node."""
-        self._rows.delete(node)
+COORDINATE_TABLE: Final = Table("coordinates", Coordinate, "node")
 
-    def coordinates(self, node: str = "") -> tuple[Coordinate, ...]:
-        """Return the coordinates of all nodes, sorted by name, or of one."""
-        return tuple(filter(None, [self.get(node)])) if node else self._rows.ordered()
 
-    def sorted_near(self, origin: str, things: Iterable[tuple[str, T]]) -> list[T]:
-        """Return values, each given with its node, sorted by the distance from `origin`.
+@COORDINATE_TABLE.on_change_of(SERVICE_TABLE)
+def _forget_with_node(db: Store, old: NodeView | Instance | None, new: object) -> None:
+    if new is None and isinstance(old, NodeView):
+        db[COORDINATE_TABLE].delete(old.node.name)
 
-        Nodes without a coordinate come last, in their order.
-        """
-        here = self._rows.get(origin)
 
-        def how_far(thing: tuple[str, T]) -> float:
-            there = self._rows.get(thing[0])
-            return inf if here is None or there is None else here.distance(there)
+@frozen
+class SetCoordinates(Command[None]):
+    """Store the network coordinates of nodes; unknown nodes are left out."""
 
-        return [thing for _, thing in sorted(things, key=how_far)]
+    coordinates: tuple[Coordinate, ...] = field(
+        converter=tuple,
+        validator=deep_iterable(instance_of(Coordinate), [min_len(1), max_len(COORDINATES_MAX)]),
+    )
 
-    def image(self) -> CoordinatesImage:
-        """Return the content of this table in canonical order."""
-        return CoordinatesImage(self.coordinates(), self.index)
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        for coordinate in self.coordinates:
+            if db[SERVICE_TABLE].bare_node(coordinate.node) is not None:
+                db[COORDINATE_TABLE].put(coordinate)
 
-    @classmethod
-    def from_image(cls, image: CoordinatesImage) -> CoordinateTable:
-        """Return the table with this content."""
-        return cls(image.index, Rows({one.node: one for one in image.coordinates}))
+    def needs(self, _db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return [Need("node", WRITE, one.node) for one in self.coordinates]
+
+
+@request(needs=FILTERED)
+@frozen
+class Coordinates(Query[tuple[Coordinate, ...]]):
+    """Return the network coordinates of all nodes, or of one."""
+
+    node: str = field(default="", validator=check_optional_name)
+
+    def run(self, db: Store) -> tuple[Coordinate, ...]:
+        """See `Query.run`."""
+        table = db[COORDINATE_TABLE]
+        return table.where("key", self.node) if self.node else table.all()

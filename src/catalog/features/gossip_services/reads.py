@@ -18,13 +18,12 @@ from catalog import Guard
 from catalog.errors import CatalogError, Unavailable
 from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.gossip_services.results import FINDERS, union
-from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView
-from catalog.features.services.queries import Lookup, Services
+from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView, Topic
+from catalog.features.services.queries import Lookup, ServiceQuery, Services
 from catalog.features.services.values import GOSSIP, RAFT
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Handler
-from catalog.state.reads import Topic
-from catalog.store.query import Consistency, Read, Reply
+from catalog.store.query import Consistency, Reply
 from catalog.unchecked import replaced
 
 READS: Final = (*FINDERS, GossipServices)
@@ -59,7 +58,7 @@ class MergedReads:
         self._unavailable: set[Consistency] = set()
         """The kinds of reads that the servers do not answer at present."""
 
-    async def read(self, request: Read[Any]) -> Any:
+    async def read(self, request: ServiceQuery[Any]) -> Any:
         """Return the result, after waiting for a change if the request asks for that."""
         view, topic = self._view, _topic_of(request)
         if request.replication == RAFT:
@@ -83,10 +82,10 @@ class MergedReads:
                 raft = await self._wait_raft(request, raft.index)
         return await self._merged(now, raft)
 
-    def _is_local(self, request: Read[Any]) -> bool:
+    def _is_local(self, request: ServiceQuery[Any]) -> bool:
         return self._serverless or request.replication == GOSSIP or type(request) is GossipServices
 
-    async def _merged(self, request: Read[Any], raft: Reply[Any]) -> Reply[Any]:
+    async def _merged(self, request: ServiceQuery[Any], raft: Reply[Any]) -> Reply[Any]:
         if type(request) is GossipServices and not self._view.by_name:
             return self._find(request)  # there is nothing to protect
         caller = await self._guard.caller(request)
@@ -97,7 +96,7 @@ class MergedReads:
             value = replaced(value.select(healthy=request.healthy, tag=request.tag), index=index)
         return replaced(raft, value=value, index=index, filtered=raft.filtered or local.filtered)
 
-    def _find(self, request: Read[Any]) -> Reply[Any]:
+    def _find(self, request: ServiceQuery[Any]) -> Reply[Any]:
         view = self._view
         index = view.indexes.get(_topic_of(request), 1)
         if type(request) is GossipServices:
@@ -107,7 +106,7 @@ class MergedReads:
 
     # The servers' part.
 
-    async def _raft(self, request: Read[Any]) -> Reply[Any]:
+    async def _raft(self, request: ServiceQuery[Any]) -> Reply[Any]:
         if self._is_local(request):
             return NOTHING
         if not isinstance(request, Lookup):
@@ -122,7 +121,7 @@ class MergedReads:
         then, last = self._remembered.get(_key_of(request), (now, NOTHING))
         return replaced(last, age=last.age + now - then, known_leader=False, cached=True)
 
-    async def _wait_raft(self, request: Read[Any], after: int | None) -> Reply[Any]:
+    async def _wait_raft(self, request: ServiceQuery[Any], after: int | None) -> Reply[Any]:
         """Return the servers' part once they answer with an index above `after`."""
         if self._is_local(request):
             await trio.sleep_forever()
@@ -136,7 +135,7 @@ class MergedReads:
             await self._wait_raft(request, None)
         self._unavailable.discard(request.consistency)
 
-    async def _ask(self, request: Read[Any]) -> Reply[Any]:
+    async def _ask(self, request: ServiceQuery[Any]) -> Reply[Any]:
         if isinstance(request, Lookup):  # so that one remembered answer serves all lookups
             request = replaced(request, healthy=False, tag=None)
         reply: Reply[Any] = unpacked(await self._servers(replaced(request, replication=RAFT)))
@@ -149,7 +148,7 @@ class MergedReads:
         return reply
 
 
-def _topic_of(request: Read[Any]) -> Topic:
+def _topic_of(request: ServiceQuery[Any]) -> Topic:
     if type(request) is Lookup:
         return "service", request.name
     if type(request) is GossipServices:

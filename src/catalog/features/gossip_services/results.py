@@ -6,10 +6,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
 from catalog.features.gossip_services.view import GossipView
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, ServiceQuery, Services
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance, NodeCheck, NodeView, View
-from catalog.store.query import Read
 from catalog.unchecked import replaced
 
 Tags: TypeAlias = dict[str, tuple[str, ...]]
@@ -48,7 +47,7 @@ def _checks_of(view: NodeView) -> Iterator[NodeCheck]:
         yield from (NodeCheck(view.node, one.service, state) for state in one.checks)
 
 
-FINDERS: Final[Mapping[type[Read[Any]], Callable[[GossipView, Any], Any]]] = {
+FINDERS: Final[Mapping[type[ServiceQuery[Any]], Callable[[GossipView, Any], Any]]] = {
     Lookup: _lookup,
     Services: _services,
     Nodes: _nodes,

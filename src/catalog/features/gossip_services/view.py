@@ -11,7 +11,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from time import time_ns
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 from attrs import frozen
@@ -22,10 +22,12 @@ from catalog.config.agent import AgentConfig
 from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
 from catalog.rpc.codec import loads
-from catalog.state.reads import Topic
 from catalog.unchecked import replaced
 
 log = logging.getLogger("catalog")
+
+Topic: TypeAlias = tuple[str, str]
+"""A kind of value and its name; an empty name stands for all values of this kind."""
 
 PREFIX: Final = "s/"
 """The key of an instance's record is this prefix and the service's ID."""

@@ -14,12 +14,13 @@ from attrs import Factory, define, evolve
 from catalog import Part, RunningServer
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import MemberHealth
+from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
-from catalog.features.history.server import MayRead, is_visible
-from catalog.features.history.values import HistoryEvent, HistoryKind, Problem
+from catalog.features.history.timeline import TIMELINE
+from catalog.features.history.values import HistoryEvent, HistoryKind, MayRead, Problem, is_visible
 from catalog.features.services.checks import SEVERITY, Status, worst
-from catalog.features.services.table import tags_of
+from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE, tags_of
 from catalog.features.services.values import Instance, NodeView
 from catalog.rpc.needs import READ, Need
 from catalog.rpc.request import answers
@@ -61,7 +62,7 @@ class OverviewServer(Part):
         with trio.move_on_after(request.wait):
             await self._wait_unlike(request.unlike)
         may_read, now = request.caller.may_read, round(self._wall_clock() * 1000)
-        server, tables = self._replica.server, self._replica.registry.tables
+        server, db = self._replica.server, self._replica.store
         problems, nodes, hidden = [], [], set()
         if server.leader is None:
             problems.append(
@@ -69,8 +70,8 @@ class OverviewServer(Part):
             )
         flapping = list(self._flapping(now, may_read))
         unsteady = {one.node: [one] for one in flapping}
-        for name in tables.services.node_names():
-            if may_read("node", name) and (view := tables.services.bare_node(name)):
+        for view in db[SERVICE_TABLE].nodes(instances=False):
+            if may_read("node", name := view.node.name):
                 own = [
                     one for one in self._node_problems(view) if may_read("node", one.peer or name)
                 ]
@@ -81,7 +82,7 @@ class OverviewServer(Part):
                 hidden.add(name)
         services = [one for one in self._services(hidden) if may_read("service", one.name)]
         problems += flapping
-        events = (one for one in tables.timeline.latest() if is_visible(one, may_read))
+        events = (one for one in db[TIMELINE].latest() if is_visible(one, may_read))
         report = OverviewReport(
             self._version(),
             self._agents.me.metadata.datacenter,
@@ -92,13 +93,13 @@ class OverviewServer(Part):
             tuple(services),
             tuple(problems),
             tuple(islice(events, EVENTS_SHOWN)),
-            next(reversed(tables.timeline.events[HistoryKind.RAFT]), None),
+            next(reversed(db[TIMELINE].events[HistoryKind.RAFT]), None),
             operator=request.caller.may(Need("operator", READ)),
         )
         return failing_first(report)
 
     def _version(self) -> str:
-        server, index = self._replica.server, self._replica.registry.tables.timeline.index
+        server, index = self._replica.server, self._replica.store[TIMELINE].index
         members = self._agents.known.values()
         ill = [(one.name, one.health) for one in members if one.health is not MemberHealth.ALIVE]
         return f"{index}-{crc32(repr((server.term, server.leader, ill)).encode()):x}"
@@ -111,7 +112,7 @@ class OverviewServer(Part):
 
         async with background_tasks() as nursery:
             nursery.start_soon(watch, self._agents.wait_change)
-            nursery.start_soon(watch, lambda: self._replica.registry.wait_change(("history", "")))
+            nursery.start_soon(watch, lambda: self._replica.store.wait_change(TIMELINE.topic()))
             seen = None
             while self._version() == version:
                 seen = await self._replica.server.wait_role_change(seen)
@@ -123,8 +124,8 @@ class OverviewServer(Part):
         return MemberHealth.FAILED if has_failed(view) else None
 
     def _node(self, view: NodeView, status: Status) -> NodeSummary:
-        tables, node, health = self._replica.registry.tables, view.node, self._health(view)
-        agent = tables.timeline.agents.get(node.name)
+        db, node, health = self._replica.store, view.node, self._health(view)
+        agent = db[TIMELINE].agents.get(node.name)
         return NodeSummary(
             node.name,
             node.address,
@@ -132,12 +133,12 @@ class OverviewServer(Part):
             "" if health is None else health.value,
             status,
             None if agent is None else agent.started_ms,
-            next((one.vector for one in tables.coordinates.coordinates(node.name)), ()),
+            next((one.vector for one in db[COORDINATE_TABLE].where("key", node.name)), ()),
         )
 
     def _node_problems(self, view: NodeView) -> Iterator[Problem]:
         name, health = view.node.name, self._health(view)
-        if (agent := self._replica.registry.tables.timeline.agents.get(name)) is not None:
+        if (agent := self._replica.store[TIMELINE].agents.get(name)) is not None:
             yield from agent.problems
         yield from member_problems(name, health)
         for state in view.checks:
@@ -146,7 +147,7 @@ class OverviewServer(Part):
                 yield Problem("node", state.status, text, explain(state, name), name)
 
     def _services(self, hidden_nodes: set[str]) -> Iterator[ServiceSummary]:
-        table = self._replica.registry.tables.services
+        table = self._replica.store[SERVICE_TABLE]
         if hidden_nodes:
             for view in map(table.view, table.tags({})):
                 if shown := [one for one in view.instances if one.node.name not in hidden_nodes]:
@@ -154,28 +155,28 @@ class OverviewServer(Part):
             return
         known, self._summaries = self._summaries, {}
         for name in table.tags({}):
-            index, cached = table.service_index(name), known.get(name)
+            index, cached = table.index_of(BY_SERVICE, name), known.get(name)
             if cached is None or cached[0] != index:
                 cached = index, summarize(name, table.view(name).instances)
             self._summaries[name] = cached
             yield cached[1]
 
     def _flapping(self, now_ms: int, may_read: MayRead) -> Iterator[Problem]:
-        tables = self._replica.registry.tables
-        if self._failures[0] != tables.timeline.index:
+        db = self._replica.store
+        if self._failures[0] != db[TIMELINE].index:
             failures = [
                 one
-                for one in tables.timeline.events[HistoryKind.SERVICE]
+                for one in db[TIMELINE].events[HistoryKind.SERVICE]
                 if one.check and one.before and one.before.status is Status.PASSING
             ]
-            self._failures = tables.timeline.index, failures
+            self._failures = db[TIMELINE].index, failures
         by_check: dict[tuple[str, str, str], list[HistoryEvent]] = {}
         for one in self._failures[1]:
             if one.time_ms >= now_ms - FLAPPING_MINUTES * 60_000:
                 by_check.setdefault((one.node, one.service_id, one.check), []).append(one)
         for (node, name, _), events in by_check.items():
             last, count = events[-1], len(events)
-            exists = tables.services.instance(node, name) is not None
+            exists = db[SERVICE_TABLE].instance(node, name) is not None
             if count >= FLAPPING_FAILURES and exists and is_visible(last, may_read):
                 text = f"{name} on {node} is flapping ({count} outages in {FLAPPING_MINUTES} min)"
                 yield Problem(

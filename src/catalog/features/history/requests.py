@@ -5,25 +5,39 @@ Times are milliseconds since 1970. Results contain only what the caller's token 
 
 from __future__ import annotations
 
-from typing import ClassVar, Final
+from datetime import UTC, datetime
+from itertools import islice
+from typing import TYPE_CHECKING, ClassVar, Final
 
 from attrs import field, frozen
 from attrs.validators import ge, max_len
 
-from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog import Query
+from catalog.features.history.timeline import TIMELINE
+from catalog.features.history.values import (
+    HistoryEvent,
+    HistoryKind,
+    PastInstance,
+    Problem,
+    is_visible,
+)
 from catalog.features.services.checks import Status
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.values import Session
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
 from catalog.rpc.needs import FILTERED, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
-from catalog.store.query import Consistency, Read
+from catalog.store.query import Consistency
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 AGENT_PROBLEMS_MAX: Final = 8
 
 
 @request(needs=FILTERED)
 @frozen(kw_only=True)
-class History(Read[tuple[HistoryEvent, ...]]):
+class History(Query[tuple[HistoryEvent, ...]]):
     """Return the latest events that meet all given conditions, the newest first."""
 
     kind: HistoryKind | None = None
@@ -33,15 +47,48 @@ class History(Read[tuple[HistoryEvent, ...]]):
     """A part of the text, the cause, the origin or the service's name; case is ignored."""
     limit: int = field(default=100, validator=ge(1))
 
+    def run(self, db: Store) -> tuple[HistoryEvent, ...]:
+        """See `Query.run`."""
+        search = self.search.lower()
+        found = (
+            one
+            for one in db[TIMELINE].latest()
+            if self.kind in (None, one.kind)
+            and self.service in ("", one.service)
+            and self.node in ("", one.node)
+            and search in f"{one.text}: {one.cause} {one.origin} {one.service}".lower()
+            and is_visible(one, self.caller.may_read)
+        )
+        return tuple(islice(found, self.limit))
+
 
 @request(needs=FILTERED)
 @frozen
-class InstancesAt(Read[tuple[PastInstance, ...]]):
+class InstancesAt(Query[tuple[PastInstance, ...]]):
     """Return the instances at an earlier time; `ValueError` if the history begins later."""
 
     time_ms: int
     service: str = field(default="", validator=check_optional_name)
     """Empty: all services."""
+
+    def run(self, db: Store) -> tuple[PastInstance, ...]:
+        """See `Query.run`."""
+        timeline, services, may_read = db[TIMELINE], db[SERVICE_TABLE], self.caller.may_read
+        if self.time_ms < timeline.complete_ms:
+            begin = datetime.fromtimestamp(timeline.complete_ms // 1000 + 1, UTC)
+            raise ValueError(
+                f"the history of instances begins at {begin.isoformat()}; choose a later time"
+            )
+        with db.untracked():  # each relevant change is an event as well
+            names = [self.service] if self.service else services.tags({})
+            present = [one for name in names for one in services.view(name).instances]
+        return tuple(
+            one
+            for one in timeline.rewind(present, self.time_ms)
+            if self.service in ("", one.service)
+            and may_read("service", one.service)
+            and may_read("node", one.node)
+        )
 
 
 @frozen

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime
-from itertools import islice
 from math import inf
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 from attrs import define
@@ -14,23 +12,16 @@ from attrs import define
 from catalog import Part, RunningServer
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.features.history.requests import (
-    History,
-    InstancesAt,
     LockHolder,
     LockHolders,
     ReportAgent,
 )
-from catalog.features.history.values import (
-    HistoryEvent,
-    HistoryKind,
-    PastInstance,
-    RecordAgent,
-    RecordLeader,
-)
+from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry
-from catalog.rpc.codec import encode
+from catalog.features.sessions.table import SESSION_TABLE
 from catalog.rpc.request import answers
-from catalog.store.query import Reply
 from catalog.store.replica import Replica
 from catalog.unchecked import replaced
 
@@ -38,23 +29,6 @@ LOOK_SECONDS: Final = 1.0
 """Interval at which the leader compares its configuration and its clock with the history."""
 CLOCK_STEP_SECONDS: Final = 2.0
 """The leader records its clock again after it has jumped by this much."""
-
-MayRead: TypeAlias = Callable[[str, str], bool]
-"""See `Caller.may_read`. Results are filtered before they are counted or cut, because numbers would
-reveal hidden items."""
-
-
-def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
-    """Return whether a caller may read an event."""
-    match event.kind:
-        case HistoryKind.RAFT:
-            return True  # the Raft configuration is public, see `Peers`
-        case HistoryKind.LOCK:
-            return may_read("key", event.key) and may_read("session", event.node)
-        case HistoryKind.NODE:
-            return may_read("node", event.node) and may_read("node", event.peer or event.node)
-        case HistoryKind.SERVICE:
-            return may_read("node", event.node) and may_read("service", event.service)
 
 
 @define(eq=False)
@@ -79,7 +53,7 @@ class HistoryServer(Part):
         )
 
     async def _record_leader(self) -> float:
-        server, timeline = self._replica.server, self._replica.registry.tables.timeline
+        server, timeline = self._replica.server, self._replica.store[TIMELINE]
         members, now = server.statistics().members, self._wall_clock()
         record = RecordLeader(server.id, round(now * 1000), members.voters, members.learners)
         offset = now - trio.current_time()
@@ -89,7 +63,7 @@ class HistoryServer(Part):
             or replaced(timeline.leader, time_ms=record.time_ms) != record
             or abs(offset - self._clock_offset) > CLOCK_STEP_SECONDS
         ):
-            await server.propose(encode(record))
+            await self._replica.propose(record)
             self._clock_offset = offset
         return LOOK_SECONDS
 
@@ -97,65 +71,28 @@ class HistoryServer(Part):
     async def report(self, request: ReportAgent) -> bool:
         """Write an agent's report to the log, unless the history has it already."""
         await self._lead()
-        tables, node = self._replica.registry.tables, request.node
-        if tables.services.bare_node(node) is None:
+        db, node = self._replica.store, request.node
+        if db[SERVICE_TABLE].bare_node(node) is None:
             return False
         problems = tuple(replaced(one, node=node, service="") for one in request.problems)
         record = RecordAgent(node, request.started_ms, problems)
-        if tables.timeline.agents.get(node) != record:
-            await self._replica.server.propose(encode(record))
+        if db[TIMELINE].agents.get(node) != record:
+            await self._replica.propose(record)
         return True
-
-    @answers(History)
-    async def history(self, request: History) -> Reply[tuple[HistoryEvent, ...]]:
-        """Return the latest events, after waiting for any new one if the request asks for that."""
-        reply = await self._replica.read(request)
-        may_read, search = request.caller.may_read, request.search.lower()
-        found = (
-            one
-            for one in self._replica.registry.tables.timeline.latest()
-            if request.kind in (None, one.kind)
-            and request.service in ("", one.service)
-            and request.node in ("", one.node)
-            and search in f"{one.text}: {one.cause} {one.origin} {one.service}".lower()
-            and is_visible(one, may_read)
-        )
-        return replaced(reply, value=tuple(islice(found, request.limit)))
-
-    @answers(InstancesAt)
-    async def instances_at(self, request: InstancesAt) -> Reply[tuple[PastInstance, ...]]:
-        """Return the instances at an earlier time."""
-        reply = await self._replica.read(request)
-        may_read, tables = request.caller.may_read, self._replica.registry.tables
-        if request.time_ms < tables.timeline.complete_ms:
-            begin = datetime.fromtimestamp(tables.timeline.complete_ms // 1000 + 1, UTC)
-            raise ValueError(
-                f"the history of instances begins at {begin.isoformat()}; choose a later time"
-            )
-        names = [request.service] if request.service else tables.services.tags({})
-        present = (one for name in names for one in tables.services.view(name).instances)
-        found = tuple(
-            one
-            for one in tables.timeline.rewind(present, request.time_ms)
-            if request.service in ("", one.service)
-            and may_read("service", one.service)
-            and may_read("node", one.node)
-        )
-        return replaced(reply, value=found)
 
     @answers(LockHolders)
     async def locks(self, request: LockHolders) -> tuple[LockHolder, ...]:
         """Return the held locks with their times."""
         await self._lead()
         may_read = request.caller.may_read
-        remaining, tables = await self._expiry.remaining(), self._replica.registry.tables
+        remaining, db = await self._expiry.remaining(), self._replica.store
         found = []
-        for session in tables.sessions.sessions():
+        for session in db[SESSION_TABLE].all():
             seconds = remaining.get(session.id)
             ends = None if seconds is None else round((self._wall_clock() + seconds) * 1000)
-            for key in tables.keys.held(session.id):
+            for key in db[KEY_TABLE].held(session.id):
                 if may_read("key", key) and may_read("session", session.node):
-                    event = tables.timeline.acquired.get(key)
+                    event = db[TIMELINE].acquired.get(key)
                     found.append(LockHolder(key, session, event.time_ms if event else None, ends))
         return tuple(sorted(found, key=lambda one: one.key))
 

@@ -12,24 +12,30 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from heapq import merge
 from operator import attrgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
+from attrs import frozen
+
+from catalog import BaseTable, Command, Content
 from catalog.features.history.causes import describe_instance, describe_node
 from catalog.features.history.values import (
-    HistoryCommand,
     HistoryEvent,
     HistoryKind,
     PastInstance,
-    RecordAgent,
-    RecordExpiry,
-    RecordLeader,
+    Problem,
     shorten,
 )
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
+from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
 from catalog.features.sessions.values import Session
-from catalog.store.snapshot import TimelineImage
+from catalog.store.transactions import parts_of
 from catalog.unchecked import replaced
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 EVENTS_MAX: Final = {
     HistoryKind.SERVICE: 4096,
@@ -40,30 +46,78 @@ EVENTS_MAX: Final = {
 """Each kind has its own limit, so that a flapping check cannot displace the last election."""
 
 
-class Timeline:
-    """The latest events, and the facts with which the next ones are compared."""
+@frozen
+class RecordLeader(Command[None]):
+    """Record the leader, the Raft configuration, and the time of day."""
 
-    def __init__(self, image: TimelineImage | None = None) -> None:
-        image = image or TimelineImage()
-        self.index = max((event.index for event in image.events), default=0)
-        """Index of the last event."""
-        self.leader = image.leader
-        self.leader_term = image.leader_term
-        self.agents = {one.node: one for one in image.agents}
-        self.acquired = {event.key: event for event in image.acquired}
+    internal: ClassVar[bool] = True
+
+    leader: str
+    time_ms: int
+    voters: tuple[str, ...]
+    learners: tuple[str, ...]
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        db[TIMELINE].leader_reported(self)
+
+
+@frozen
+class RecordAgent(Command[None]):
+    """Record when an agent started, and all problems that it has now."""
+
+    internal: ClassVar[bool] = True
+
+    node: str
+    started_ms: int
+    problems: tuple[Problem, ...]
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        db[TIMELINE].agent_reported(self)
+
+
+@frozen
+class TimelineImage:
+    """The content of `Timeline`."""
+
+    events: tuple[HistoryEvent, ...] = ()
+    acquired: tuple[HistoryEvent, ...] = ()
+    agents: tuple[RecordAgent, ...] = ()
+    leader: RecordLeader | None = None
+    leader_term: int = 0
+    offset_ms: int = 0
+    """The time of day minus the stamp, in the leader's term."""
+    complete_ms: int = 0
+
+
+class Timeline(Content[HistoryEvent]):
+    """The latest events, and the facts with which the next ones are compared.
+
+    It changes only at the end of an entry, or by an entry of its own, and so undoes nothing.
+    """
+
+    head_type = TimelineImage
+
+    def __init__(self, db: Store, table: BaseTable[HistoryEvent, Any]) -> None:
+        super().__init__(db, table)
+        self.leader: RecordLeader | None = None
+        self.leader_term = 0
+        self.agents: dict[str, RecordAgent] = {}
+        self.acquired: dict[str, HistoryEvent] = {}
         """The event with which each present holder got its lock, by key."""
-        self.complete_ms = image.complete_ms
+        self.complete_ms = 0
         """All changes of instances after this time are known."""
         self.events = {kind: deque[HistoryEvent](maxlen=most) for kind, most in EVENTS_MAX.items()}
         """The events by kind, oldest first."""
-        for event in image.events:
-            self.events[event.kind].append(event)
-        self._offset_ms = image.offset_ms
-        self._entry = (0, 0, 0)
+        self._offset_ms = 0
 
-    def image(self) -> TimelineImage:
-        """Return the content in canonical order."""
-        return TimelineImage(
+    def undo(self, _key: object, _old: object, _new: object) -> None:
+        """See `Content.undo`."""
+
+    def snapshot(self) -> tuple[TimelineImage, Iterable[Any]]:
+        """See `Content.snapshot`."""
+        image = TimelineImage(
             tuple(event for events in self.events.values() for event in events),
             tuple(self.acquired[key] for key in sorted(self.acquired)),
             tuple(self.agents[name] for name in sorted(self.agents)),
@@ -72,15 +126,32 @@ class Timeline:
             self._offset_ms,
             self.complete_ms,
         )
+        return image, ()
+
+    def restore_head(self, head: TimelineImage) -> None:
+        """See `Content.restore_head`."""
+        self.leader, self.leader_term = head.leader, head.leader_term
+        self.agents = {one.node: one for one in head.agents}
+        self.acquired = {event.key: event for event in head.acquired}
+        self._offset_ms, self.complete_ms = head.offset_ms, head.complete_ms
+        for event in head.events:
+            self.events[event.kind].append(event)
+
+    def rebase(self, previous: Self, _shift_ms: int) -> Self:
+        """Keep the history of this cluster, and not that of the snapshot."""
+        previous.state_replaced()
+        return previous
 
     # Reads.
 
     def latest(self) -> Iterator[HistoryEvent]:
         """Yield all events, the newest first."""
+        self.depend()
         return merge(*map(reversed, self.events.values()), key=attrgetter("index"), reverse=True)
 
     def rewind(self, present: Iterable[Instance], time_ms: int) -> list[PastInstance]:
         """Undo all changes of instances after a time, which must not be before `complete_ms`."""
+        self.depend()
         found: dict[tuple[str, str, str], PastInstance | None] = {
             (one.service.name, one.service.id, one.node.name): PastInstance.of(one)
             for one in present
@@ -92,22 +163,6 @@ class Timeline:
         return [one for key in sorted(found) if (one := found[key]) is not None]
 
     # Writes.
-
-    def begin(self, index: int, term: int, stamp: int) -> None:
-        """Name the log entry that causes the following events."""
-        self._entry = index, term, stamp
-
-    def record(self, command: HistoryCommand) -> None:
-        """Apply a command of the leader."""
-        match command:
-            case RecordLeader():
-                self._record_leader(command)
-            case RecordAgent():
-                self._record_agent(command)
-            case RecordExpiry(key, node, ttl):
-                text = f"the session of lock {key} expired"
-                cause = f"its holder did not renew it within its TTL of {ttl:g} s"
-                self._add(HistoryKind.LOCK, text, cause, "", Status.WARNING, node=node, key=key)
 
     def instance_changed(self, before: Instance | None, after: Instance | None) -> None:
         """Record the changes of an instance."""
@@ -142,11 +197,25 @@ class Timeline:
             origin = "" if check == GOSSIP_CHECK else name
             self._add(HistoryKind.NODE, text, cause, origin, status, node=name, check=check)
 
-    def lock_changed(self, key: str, holder: Session | None, *, revoked: bool) -> None:
-        """Record a lock's new holder; `revoked` if the session of the previous one has ended."""
+    def lock_changed(
+        self, key: str, holder: Session | None, *, revoked: bool, ttl: float | None
+    ) -> None:
+        """Record a lock's new holder.
+
+        Args:
+            key: the lock.
+            holder: the session that holds it now.
+            revoked: true if the session of the previous holder has ended.
+            ttl: the TTL of that session, if it has expired.
+
+        """
         if (previous := self.acquired.pop(key, None)) is not None:
             cause, node = "its session ended" if revoked else "", previous.node
             self._add(HistoryKind.LOCK, f"lock {key} released", cause, node, node=node, key=key)
+            if ttl is not None:
+                text = f"the session of lock {key} expired"
+                cause = f"its holder did not renew it within its TTL of {ttl:g} s"
+                self._add(HistoryKind.LOCK, text, cause, "", Status.WARNING, node=node, key=key)
         if holder is not None:
             text = f"lock {key} acquired by {holder.node}"
             cause = shorten(f"session {holder.id[:8]}" + (holder.name and f" ({holder.name})"))
@@ -160,8 +229,10 @@ class Timeline:
         self._add(HistoryKind.RAFT, "the catalog was replaced", "an operator restored a snapshot")
         self.complete_ms = self.events[HistoryKind.RAFT][-1].time_ms
 
-    def _record_leader(self, new: RecordLeader) -> None:
-        old, (_, term, stamp) = self.leader, self._entry
+    def leader_reported(self, new: RecordLeader) -> None:
+        """Record an election, or a change of the configuration or the leader's clock."""
+        self.record(None, None, None)
+        old, term, stamp = self.leader, self.db.term, self.db.clock
         shift = new.time_ms - stamp - self._offset_ms
         self.leader = new
         self._offset_ms += shift
@@ -192,10 +263,12 @@ class Timeline:
             if event.term >= term:
                 self.acquired[key] = replaced(event, time_ms=event.time_ms + shift)
 
-    def _record_agent(self, new: RecordAgent) -> None:
+    def agent_reported(self, new: RecordAgent) -> None:
+        """Record the restart of an agent, and its new and resolved problems."""
         node, old = new.node, self.agents.get(new.node)
         if old and old.started_ms == new.started_ms and "crash" in (p.kind for p in old.problems):
             return  # A routine report arrived late. Only a restart resolves a crash.
+        self.record(None, None, None)
         self.agents[node] = new
         if old is not None and old.started_ms != new.started_ms:
             self._add(HistoryKind.NODE, f"{node} restarted", "", node, node=node)
@@ -218,15 +291,55 @@ class Timeline:
         **subject: Any,
     ) -> None:
         """Append an event; without an origin it comes from the leader."""
-        self.index, term, stamp = self._entry
+        self.record(None, None, None)
+        index, term, stamp = self.db.applied, self.db.term, self.db.clock
         if not origin:
             known = self.leader if term == self.leader_term else None
             origin = f"leader {known.leader}" if known else "leader"
         time_ms = stamp + self._offset_ms
         self.events[kind].append(
-            HistoryEvent(self.index, term, time_ms, kind, text, cause, origin, status, **subject)
+            HistoryEvent(index, term, time_ms, kind, text, cause, origin, status, **subject)
         )
 
 
 def _roles(record: RecordLeader) -> dict[str, str]:
     return dict.fromkeys(record.learners, "learner") | dict.fromkeys(record.voters, "voter")
+
+
+TIMELINE: Final = BaseTable("history", HistoryEvent, "", Timeline)
+
+
+@TIMELINE.on_commit_of(SERVICE_TABLE)
+def _record_nodes_and_instances(db: Store, changes: list[tuple[Any, Any]]) -> None:
+    nodes, instances = {}, {}
+    for old, new in changes:
+        if isinstance(row := new or old, NodeView):
+            nodes[row.node.name] = old, new
+        else:
+            instances[row.key] = old, new
+    timeline = db[TIMELINE]
+    for name in sorted(nodes):
+        timeline.node_changed(name, *nodes[name])
+    for key in sorted(instances):
+        timeline.instance_changed(*instances[key])
+
+
+@TIMELINE.on_commit_of(KEY_TABLE)
+def _record_locks(db: Store, changes: list[tuple[Any, Any]]) -> None:
+    for old, new in changes:
+        before, after = old.session if old else "", new.session if new else ""
+        if before != after:
+            db[TIMELINE].lock_changed(
+                (new or old).key,
+                db[SESSION_TABLE].get(after),
+                revoked=db[SESSION_TABLE].get(before) is None,
+                ttl=_ttl_if_expired(db, before),
+            )
+
+
+def _ttl_if_expired(db: Store, session: str) -> float | None:
+    """Return the TTL of a session if the current entry ends it for that reason."""
+    for command in parts_of(db.command) if db.command else ():
+        if isinstance(command, ExpireSession) and command.session == session:
+            return command.ttl
+    return None

@@ -6,6 +6,7 @@ Times are milliseconds since 1970 by the leader's clock.
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from attrs import field, frozen
@@ -95,33 +96,19 @@ class Problem:
     service: str = field(default="", validator=check_optional_name)
 
 
-@frozen
-class RecordLeader:
-    """Record the leader, the Raft configuration, and the time of day."""
-
-    leader: str
-    time_ms: int
-    voters: tuple[str, ...]
-    learners: tuple[str, ...]
+MayRead: TypeAlias = Callable[[str, str], bool]
+"""See `Caller.may_read`. Results are filtered before they are counted or cut, because numbers would
+reveal hidden items."""
 
 
-@frozen
-class RecordAgent:
-    """Record when an agent started, and all problems that it has now."""
-
-    node: str
-    started_ms: int
-    problems: tuple[Problem, ...]
-
-
-@frozen
-class RecordExpiry:
-    """Record that the session of a lock ended because its TTL was over."""
-
-    key: str
-    node: str
-    ttl: float
-
-
-HistoryCommand: TypeAlias = RecordLeader | RecordAgent | RecordExpiry
-"""Only leaders write these commands. They change nothing but the history."""
+def is_visible(event: HistoryEvent, may_read: MayRead) -> bool:
+    """Return whether a caller may read an event."""
+    match event.kind:
+        case HistoryKind.RAFT:
+            return True  # the Raft configuration is public, see `Peers`
+        case HistoryKind.LOCK:
+            return may_read("key", event.key) and may_read("session", event.node)
+        case HistoryKind.NODE:
+            return may_read("node", event.node) and may_read("node", event.peer or event.node)
+        case HistoryKind.SERVICE:
+            return may_read("node", event.node) and may_read("service", event.service)

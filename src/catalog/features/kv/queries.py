@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from attrs import field, frozen
 
+from catalog import Query
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue
 from catalog.limits import (
     check_key,
@@ -11,20 +15,26 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import FILTERED, READ, need
 from catalog.rpc.request import request
-from catalog.store.query import Read
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 
 @request(needs=need("key", READ, "key"))
 @frozen
-class Get(Read[KeyValue | None]):
+class Get(Query[KeyValue | None]):
     """Return a key with its value."""
 
     key: str = field(validator=check_key)
 
+    def run(self, db: Store) -> KeyValue | None:
+        """See `Query.run`."""
+        return db[KEY_TABLE].get(self.key)
+
 
 @request(needs=FILTERED)
 @frozen
-class Keys(Read[tuple[str, ...]]):
+class Keys(Query[tuple[str, ...]]):
     """Return the keys that start with a prefix."""
 
     prefix: str = field(default="", validator=check_text)
@@ -40,10 +50,18 @@ class Keys(Read[tuple[str, ...]]):
         parts = (key.removeprefix(self.prefix).partition(self.separator) for key in keys)
         return tuple(dict.fromkeys(self.prefix + name + separator for name, separator, _ in parts))
 
+    def run(self, db: Store) -> tuple[str, ...]:
+        """See `Query.run`."""
+        return self.rolled_up(db[KEY_TABLE].keys(self.prefix))
+
 
 @request(needs=FILTERED)
 @frozen
-class Items(Read[tuple[KeyValue, ...]]):
+class Items(Query[tuple[KeyValue, ...]]):
     """Return the keys that start with a prefix, with their values."""
 
     prefix: str = field(default="", validator=check_text)
+
+    def run(self, db: Store) -> tuple[KeyValue, ...]:
+        """See `Query.run`."""
+        return db[KEY_TABLE].items(self.prefix)

@@ -7,10 +7,10 @@ from itertools import groupby
 
 from catalog.errors import CatalogError, PermissionDenied, ProtocolError, Refused
 from catalog.features.local.difference import Change
-from catalog.requests.writes import Write
 from catalog.rpc.request import Ask
-from catalog.values.commands import BATCH_COMMANDS_MAX, Batch
-from catalog.values.results import Applied
+from catalog.store.command import Applied
+from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch
+from catalog.store.write import Write
 
 __all__ = ["write_batches"]
 

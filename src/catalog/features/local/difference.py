@@ -12,25 +12,25 @@ catalog. On a server's node, the leader registers the service `consul`
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from attrs import frozen
 
 from catalog.cluster.requests import Role
 from catalog.features.local.registrations import NODE, LocalState, Registration
-from catalog.features.services.reconcile import ALIVE, SERVERS
-from catalog.features.services.values import CheckState, NodeView, Service
-from catalog.unchecked import replaced
-from catalog.values.commands import (
+from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterService,
-    Operation,
     RegisterCheck,
     RegisterNode,
     RegisterService,
     SetCheck,
     SetNodeHealth,
 )
+from catalog.features.services.reconcile import ALIVE, SERVERS
+from catalog.features.services.values import CheckState, NodeView, Service
+from catalog.store.command import Command
+from catalog.unchecked import replaced
 
 
 @frozen
@@ -43,7 +43,7 @@ class Stored:
     """By check ID."""
 
 
-Change: TypeAlias = tuple[str, Operation]
+Change: TypeAlias = tuple[str, Command[Any]]
 """A command, with the key of the registration that it is for."""
 
 
@@ -112,7 +112,7 @@ def difference(
 
 def _registered(
     node: str, key: str, ours: Registration, theirs: Stored | None, *, outputs: bool
-) -> Iterator[Operation]:
+) -> Iterator[Command[Any]]:
     """Yield the commands for one registration of the agent."""
     known = {} if theirs is None else theirs.checks
     service = _for_catalog(ours.service, theirs)

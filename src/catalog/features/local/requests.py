@@ -9,8 +9,8 @@ from attrs import field, frozen
 from attrs.validators import instance_of
 
 from catalog import Part
-from catalog.features.acl.commands import of_service
 from catalog.features.services.checks import Check, Status
+from catalog.features.services.commands import needs_to_change
 from catalog.features.services.credentials import public_check
 from catalog.features.services.values import CheckState, Service
 from catalog.limits import (
@@ -53,14 +53,14 @@ def _needs_to_register(request: Register, node: RunningNode) -> list[Need]:
 def _needs_of_service(request: Any, node: RunningNode, *, remove: bool = False) -> tuple[Need, ...]:
     """Return the need to change a service, or the node; without the service there is none."""
     name = _name_of(node, request.service_id)
-    return () if name is None else of_service(node.name, name, remove=remove)
+    return () if name is None else needs_to_change(node.name, name, remove=remove)
 
 
 def _needs_of_check(request: Any, node: RunningNode) -> tuple[Need, ...]:
     local = node.part(Registrations).local
     if request.check_id not in local.states:
         return ()
-    return of_service(node.name, _name_of(node, local.owner(request.check_id)))
+    return needs_to_change(node.name, _name_of(node, local.owner(request.check_id)))
 
 
 def _needs_to_read(request: LocalService, node: RunningNode) -> tuple[Need, ...]:

@@ -20,6 +20,7 @@ from attrs import evolve
 from catalog import Handler, Part, RunningNode, unpacked
 from catalog.errors import CatalogError
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
+from catalog.features.queries.table import QUERY_TABLE
 from catalog.features.queries.values import Failover, QueryResult
 from catalog.rpc.request import Ask, Request
 from catalog.store.query import Reply
@@ -140,5 +141,5 @@ class QueryExecution(Part):
 
     def _token_of(self, query_id: str) -> str:
         server = self._node.server
-        query = None if server is None else server.db.tables.queries.get(query_id)
+        query = None if server is None else server.db[QUERY_TABLE].get(query_id)
         return "" if query is None else query.token

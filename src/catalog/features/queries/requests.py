@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog import Query
+from catalog.features.coordinates.table import COORDINATE_TABLE
+from catalog.features.queries.table import QUERY_TABLE, chosen, resolve
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
+from catalog.features.services.queries import arranged
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import (
     Instance,
 )
@@ -18,32 +24,44 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import FILTERED, READ, Need
 from catalog.rpc.request import request
-from catalog.store.query import Read
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 
 @request(needs=FILTERED)
 @frozen
-class Queries(Read[tuple[PreparedQuery, ...]]):
+class Queries(Query[tuple[PreparedQuery, ...]]):
     """Return all prepared queries."""
 
+    def run(self, db: Store) -> tuple[PreparedQuery, ...]:
+        """Hide queries without a name from lists: knowing their ID is a permission."""
+        return tuple(
+            one
+            for one in db[QUERY_TABLE].all()
+            if one.name or one.is_template or self.caller.may_read("acl")
+        )
 
-def _needs_of_query(request: GetQuery, facts: Any) -> tuple[Need, ...]:
-    """Return the need to read a query; without a name, knowing its ID is enough."""
-    query = facts.query(request.query)
-    return () if query is None or not query.name else (Need("query", READ, query.name),)
 
-
-@request(needs=_needs_of_query)
 @frozen
-class GetQuery(Read[PreparedQuery | None]):
+class GetQuery(Query[PreparedQuery | None]):
     """Return a prepared query."""
 
     query: str = field(validator=check_name)
 
+    def run(self, db: Store) -> PreparedQuery | None:
+        """See `Query.run`."""
+        return db[QUERY_TABLE].get(self.query)
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """Return the need to read the query; without a name, knowing its ID is enough."""
+        query = db[QUERY_TABLE].get(self.query)
+        return () if query is None or not query.name else (Need("query", READ, query.name),)
+
 
 @request(needs=FILTERED)
 @frozen
-class ExecuteQuery(Read[QueryResult | None]):
+class ExecuteQuery(Query[QueryResult | None]):
     """Execute a prepared query; `None`: there is none with this id or name."""
 
     query: str = field(validator=check_name)
@@ -55,18 +73,48 @@ class ExecuteQuery(Read[QueryResult | None]):
     address: str = field(default="", kw_only=True, validator=check_text)
     """The address of the node that `_ip` stands for."""
 
+    def run(self, db: Store) -> QueryResult | None:
+        """See `Query.run`."""
+        query = resolve(db, self.query)
+        if query is None:
+            return None
+        view = db[SERVICE_TABLE].view(query.service.service)
+        with db.untracked():
+            near = self._origin(db, query.service)
+        return QueryResult(
+            query, arranged(db, chosen(query.service, view.instances), {}, near), near
+        )
+
+    def _origin(self, db: Store, service: QueryService) -> str:
+        """Return the node from which the result is sorted by distance; empty if it is not."""
+        near = self.near or service.near
+        if near == "_agent":
+            near = self.agent
+        elif near == "_ip":
+            nodes = (view.node for view in db[SERVICE_TABLE].nodes(instances=False))
+            near = next((node.name for node in nodes if node.address == self.address), "")
+        return near if near and db[COORDINATE_TABLE].get(near) else ""
+
 
 @request(needs=FILTERED)
 @frozen
-class ExplainQuery(Read[PreparedQuery | None]):
+class ExplainQuery(Query[PreparedQuery | None]):
     """Return the prepared query that a name selects, with its template filled in."""
 
     query: str = field(validator=check_name)
 
+    def run(self, db: Store) -> PreparedQuery | None:
+        """See `Query.run`."""
+        return resolve(db, self.query)
+
 
 @request(needs=FILTERED)
 @frozen
-class RunQuery(Read[tuple[Instance, ...]]):
+class RunQuery(Query[tuple[Instance, ...]]):
     """Return the instances that a query selects, unsorted; the query belongs to another cluster."""
 
     service: QueryService = field(validator=instance_of(QueryService))
+
+    def run(self, db: Store) -> tuple[Instance, ...]:
+        """See `Query.run`."""
+        return tuple(chosen(self.service, db[SERVICE_TABLE].view(self.service.service).instances))

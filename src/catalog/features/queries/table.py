@@ -7,92 +7,64 @@ longest name that is a prefix of it, whose template is then filled in.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from attrs import Factory, define, evolve
+from attrs import evolve, field, frozen
+from attrs.validators import instance_of
 
+from catalog import Command, Refusal, Refuse, Table
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance
+from catalog.features.sessions.table import SESSION_TABLE, require_session
+from catalog.features.sessions.values import Session
+from catalog.limits import (
+    check_name,
+)
 from catalog.patterns import Pattern
-from catalog.state.rows import Rows, Table, written
-from catalog.store.snapshot import QueriesImage
-from catalog.unchecked import replaced
-from catalog.values.results import Reason, Refusal
+from catalog.rpc.needs import READ, WRITE, Need
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 PLACEHOLDER = re.compile(r"\$\{(?:name\.(full|prefix|suffix)|match\((\d{1,2})\)|agent\.segment)\}")
 
 
-@define
-class QueryTable(Table[PreparedQuery]):
-    """Queries by id."""
+QUERY_TABLE: Final = Table(
+    "queries",
+    PreparedQuery,
+    "id",
+    {
+        "name": lambda query: [query.name] if query.name else [],
+        "session": lambda query: [query.session] if query.session else [],
+    },
+)
 
-    _by_name: dict[str, str] = Factory(dict)
-    """The IDs of queries with a name, by name."""
 
-    def queries(self) -> tuple[PreparedQuery, ...]:
-        """Return all queries, sorted by ID."""
-        return self._rows.ordered()
+@QUERY_TABLE.on_change_of(SESSION_TABLE)
+def _delete_with_session(db: Store, old: Session | None, new: Session | None) -> None:
+    if old is not None and new is None:
+        for query in db[QUERY_TABLE].where("session", old.id):
+            db[QUERY_TABLE].delete(query.id)
 
-    def of_session(self, session: str) -> list[str]:
-        """Return the IDs of the queries that end with a session, sorted."""
-        return sorted(query.id for query in self._rows.values() if query.session == session)
 
-    def set(self, query: PreparedQuery, index: int) -> Reason | None:
-        """Add a query, or replace the one with its ID."""
-        owner = self._by_name.get(query.name, query.id)
-        if query.name and owner != query.id:
-            return Refusal.ID_TAKEN, (
-                f"the name {query.name!r} belongs to query {owner!r}; nothing changed: choose "
-                f"another name"
-            )
-        old = self._rows.get(query.id)
-        query = written(query, old, index)
-        if old is not None and replaced(query, modify_index=old.modify_index) == old:
-            return None
-        self._rows.set(query.id, query)
-        self._index_names()
-        return None
-
-    def delete(self, query_id: str) -> None:
-        """Delete a query."""
-        if self._rows.delete(query_id):
-            self._index_names()
-
-    def resolve(self, name: str) -> PreparedQuery | None:
-        """Return the query that a name or ID selects, with its template filled in, or `None`."""
-        query = self._rows.get(name) or self._rows.get(self._by_name.get(name, ""))
-        if query is None:
-            found = (one for one in self.queries() if one.is_template and name.startswith(one.name))
-            query = max(found, key=lambda one: len(one.name), default=None)
-        if query is None or not query.is_template:
-            return query
-        try:
-            return _filled_in(query, name)
-        except ValueError:
-            return None  # with this name the template gives an invalid service, tag or node
-
-    def rollback(self) -> None:
-        """Undo the current entry."""
-        if self._rows.touched:
-            self._rows.rollback()
-            self._index_names()
-
-    def image(self) -> QueriesImage:
-        """Return the content of this table in canonical order."""
-        return QueriesImage(self.queries(), self.index)
-
-    @classmethod
-    def from_image(cls, image: QueriesImage) -> QueryTable:
-        """Return the table with this content."""
-        table = cls(image.index, Rows({query.id: query for query in image.queries}))
-        table._index_names()
-        return table
-
-    def _index_names(self) -> None:
-        """Rebuild `_by_name`; there are few queries, and they seldom change."""
-        self._by_name = {query.name: query.id for query in self._rows.values() if query.name}
+def resolve(db: Store, name: str) -> PreparedQuery | None:
+    """Return the query that a name or ID selects, with its template filled in, or `None`."""
+    table = db[QUERY_TABLE]
+    table.depend()  # any new template may match
+    query = table.get(name) or next(iter(table.where("name", name)), None)
+    if query is None:
+        found = (one for one in table.all() if one.is_template and name.startswith(one.name))
+        query = max(found, key=lambda one: len(one.name), default=None)
+    if query is None or not query.is_template:
+        return query
+    try:
+        return _filled_in(query, name)
+    except ValueError:
+        return None  # with this name the template gives an invalid service, tag or node
 
 
 def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
@@ -147,3 +119,52 @@ def _fits(service: QueryService, instance: Instance) -> bool:
             return False
     on_node = has_meta(instance.node, service.node_meta)
     return on_node and has_meta(instance.service, service.service_meta)
+
+
+@frozen
+class SetQuery(Command[None]):
+    """Store a prepared query, or replace the one with the same ID."""
+
+    query: PreparedQuery = field(validator=instance_of(PreparedQuery))
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        query = self.query
+        if query.session:
+            require_session(db, query.session)
+        for other in db[QUERY_TABLE].where("name", query.name):
+            if other.id != query.id:
+                raise Refuse(
+                    f"the name {query.name!r} belongs to query {other.id!r}; nothing changed: "
+                    f"choose another name",
+                    Refusal.ID_TAKEN,
+                )
+        db[QUERY_TABLE].put(query)
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        # Without any permission, anonymous callers could fill the registry with queries.
+        own = _needs_to_change(self.query) or (Need("service", READ, self.query.service.service),)
+        return (*own, *_needs_to_change(db[QUERY_TABLE].get(self.query.id)))
+
+
+@frozen
+class DeleteQuery(Command[None]):
+    """Delete a prepared query; an unknown one is not an error."""
+
+    query: str = field(validator=check_name)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        db[QUERY_TABLE].delete(self.query)
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return _needs_to_change(db[QUERY_TABLE].get(self.query))
+
+
+def _needs_to_change(query: PreparedQuery | None) -> Iterable[Need]:
+    """Return the need to change a query; without a name, knowing its ID is enough."""
+    if query is None or not (query.name or query.is_template):
+        return ()
+    return (Need("query", WRITE, query.name),)

@@ -23,15 +23,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 from attrs import Factory, define
 
 from catalog.cluster.requests import MemberHealth
 from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Status
+from catalog.features.services.commands import DeregisterNode, SetNodeHealth
 from catalog.features.services.reconcile import FAILED, MemberView
 from catalog.features.services.values import CheckState, NodeView
-from catalog.values.commands import DeregisterNode, Operation, SetNodeHealth
+from catalog.store.command import Command
 
 KEPT: Final = CheckState(GOSSIP_CHECK, Status.PASSING, KEPT_OUTPUT)
 """The health of a node that is failed and stays in use."""
@@ -55,12 +56,12 @@ class Guard:
 
     def admit(
         self,
-        operations: Iterable[Operation],
+        operations: Iterable[Command[Any]],
         nodes: Mapping[str, NodeView],
         members: Mapping[str, MemberView],
         *,
         now: float,
-    ) -> tuple[Operation, ...]:
+    ) -> tuple[Command[Any], ...]:
         """Return the operations to write: those that were passed, except for frozen evictions.
 
         Args:
@@ -106,8 +107,8 @@ class Guard:
 
 
 def _instead(
-    operation: Operation, nodes: Mapping[str, NodeView], members: Mapping[str, MemberView]
-) -> Operation | None:
+    operation: Command[Any], nodes: Mapping[str, NodeView], members: Mapping[str, MemberView]
+) -> Command[Any] | None:
     """Return the operation to write while evictions are frozen; `None`: none."""
     match operation:
         case SetNodeHealth(name, Status.CRITICAL):

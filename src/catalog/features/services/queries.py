@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from math import inf
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import field, frozen
-from attrs.validators import instance_of, optional
+from attrs.validators import in_, instance_of, optional
 
+from catalog import Query
 from catalog.features.services.checks import Status
+from catalog.features.services.table import NODES, SERVICE_TABLE, has_meta
 from catalog.features.services.values import (
+    REPLICATIONS,
+    Instance,
     NodeCheck,
     NodeView,
     View,
@@ -21,8 +26,22 @@ from catalog.limits import (
     seconds,
 )
 from catalog.rpc.needs import FILTERED
-from catalog.rpc.request import request
-from catalog.store.query import Read
+from catalog.rpc.request import T_co, request
+from catalog.unchecked import replaced
+
+if TYPE_CHECKING:
+    from catalog import Store
+
+
+OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)
+
+
+@frozen
+class ServiceQuery(Query[T_co]):
+    """A query whose result can have instances of both kinds of replication."""
+
+    replication: str = field(default="", kw_only=True, validator=in_(("", *REPLICATIONS)))
+    """Read only the instances with this `Service.replication`; empty: those of both kinds."""
 
 
 def _node_meta() -> Any:
@@ -37,7 +56,7 @@ def _near() -> Any:
 
 @request(needs=FILTERED)
 @frozen
-class Lookup(Read[View]):
+class Lookup(ServiceQuery[View]):
     """Return the instances of a service."""
 
     name: str = field(validator=check_name)
@@ -50,10 +69,17 @@ class Lookup(Read[View]):
     or if no server answers. `None`: do not use the cache. The cache is also not used together with
     `near`, `node_meta` or `after`."""
 
+    def run(self, db: Store) -> View:
+        """See `Query.run`."""
+        view = db[SERVICE_TABLE].view(self.name, healthy=self.healthy).select(tag=self.tag)
+        if self.node_meta or self.near:
+            return replaced(view, instances=arranged(db, view.instances, self.node_meta, self.near))
+        return view
+
 
 @request(needs=FILTERED)
 @frozen
-class Services(Read[dict[str, tuple[str, ...]]]):
+class Services(ServiceQuery[dict[str, tuple[str, ...]]]):
     """Return the names of all services with their tags."""
 
     node_meta: Mapping[str, str] = _node_meta()
@@ -64,10 +90,14 @@ class Services(Read[dict[str, tuple[str, ...]]]):
             return tags
         return {name: one for name, one in tags.items() if self.caller.may_read("service", name)}
 
+    def run(self, db: Store) -> dict[str, tuple[str, ...]]:
+        """See `Query.run`."""
+        return self.permitted(db[SERVICE_TABLE].tags(self.node_meta))
+
 
 @request(needs=FILTERED)
 @frozen
-class Nodes(Read[tuple[NodeView, ...]]):
+class Nodes(ServiceQuery[tuple[NodeView, ...]]):
     """Return all nodes."""
 
     instances: bool = field(default=True, kw_only=True)
@@ -75,21 +105,60 @@ class Nodes(Read[tuple[NodeView, ...]]):
     near: str = _near()
     node_meta: Mapping[str, str] = _node_meta()
 
+    def run(self, db: Store) -> tuple[NodeView, ...]:
+        """See `Query.run`."""
+        nodes = db[SERVICE_TABLE].nodes(instances=self.instances)
+        return arranged(db, nodes, self.node_meta, self.near)
+
 
 @request(needs=FILTERED)
 @frozen
-class GetNode(Read[NodeView | None]):
+class GetNode(ServiceQuery[NodeView | None]):
     """Return a node with its instances."""
 
     name: str = field(validator=check_name)
 
+    def run(self, db: Store) -> NodeView | None:
+        """See `Query.run`."""
+        return db[SERVICE_TABLE].node(self.name)
+
 
 @request(needs=FILTERED)
 @frozen
-class Checks(Read[tuple[NodeCheck, ...]]):
+class Checks(ServiceQuery[tuple[NodeCheck, ...]]):
     """Return all checks with a status, by node and check id."""
 
     status: Status | None = field(default=None, validator=optional(instance_of(Status)))
     """`None`: any status."""
     near: str = _near()
     node_meta: Mapping[str, str] = _node_meta()
+
+    def run(self, db: Store) -> tuple[NodeCheck, ...]:
+        """See `Query.run`."""
+        table = db[SERVICE_TABLE]
+        if self.node_meta:
+            table.depend(*NODES)
+        return arranged(db, table.checks(self.status), self.node_meta, self.near)
+
+
+def arranged(
+    db: Store, found: Iterable[OnNode], node_meta: Mapping[str, str], near: str
+) -> tuple[OnNode, ...]:
+    """Return the values on nodes with this metadata, sorted by their distance from `near`.
+
+    Nodes without a position come last, in their order. The positions belong to an optional feature
+    that builds on this one, so their table is found by its name.
+    """
+    if node_meta:
+        found = (one for one in found if has_meta(one.node, node_meta))
+    if not near or "coordinates" not in db.tables:
+        return tuple(found)
+    positions = db[db.tables["coordinates"]]
+
+    def distance(one: OnNode) -> float:
+        there = positions.get(one.node.name)
+        return inf if here is None or there is None else here.distance(there)
+
+    with db.untracked():  # positions change all the time, and must not wake the readers
+        here = positions.get(near)
+        return tuple(sorted(found, key=distance))

@@ -17,22 +17,21 @@ commands are sorted by name, so that a run can be reproduced.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Final, assert_never
+from typing import Any, Final, assert_never
 
 from attrs import evolve, frozen
 
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.features.services.checks import GOSSIP_CHECK, Status
-from catalog.features.services.values import CheckState, Node, NodeView, Service
-from catalog.state.registry import Registry
-from catalog.values.commands import (
+from catalog.features.services.commands import (
     DeregisterNode,
-    Operation,
     RegisterNode,
     RegisterService,
     SetNodeHealth,
 )
+from catalog.features.services.values import CheckState, Node, NodeView, Service
+from catalog.store.command import Command
 
 ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
 FAILED = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")
@@ -67,19 +66,18 @@ def node_of(agent: KnownAgent) -> Node:
 
 
 def reconcile(
-    registry: Registry, members: Mapping[str, MemberView], *, leader: str
-) -> tuple[Operation, ...]:
+    nodes: Mapping[str, NodeView], members: Mapping[str, MemberView], *, leader: str
+) -> tuple[Command[Any], ...]:
     """Return the operations that are needed, in order.
 
     Args:
-        registry: that of the leader, after a barrier.
+        nodes: the nodes in the leader's replica after a barrier, by name.
         members: all members that gossip knows, by name. Right after a start gossip may not know all
             of them yet: do not apply deregistrations then.
         leader: the name of the leader's node.
 
     """
-    nodes = {view.node.name: view for view in registry.nodes()}
-    operations: list[Operation] = []
+    operations: list[Command[Any]] = []
     for name in sorted(nodes.keys() | members.keys()):
         view, member = nodes.get(name), members.get(name)
         if member is not None:
@@ -91,7 +89,7 @@ def reconcile(
     return tuple(operations)
 
 
-def _reconcile_member(member: MemberView, view: NodeView | None) -> Iterator[Operation]:
+def _reconcile_member(member: MemberView, view: NodeView | None) -> Iterator[Command[Any]]:
     match member.health:
         case MemberHealth.ALIVE | MemberHealth.SUSPECT:
             if view is None or view.node != member.node:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from typing import Any
 
 import trio
 from attrs import Factory, define
@@ -14,11 +15,14 @@ from attrs import Factory, define
 from catalog import Part, RunningServer
 from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog.cluster.members import KnownAgents
+from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.protection import Guard
 from catalog.features.services.reconcile import MemberView, node_of, reconcile
-from catalog.rpc.codec import encode
+from catalog.features.services.table import SERVICE_TABLE
+from catalog.features.services.values import NodeView
+from catalog.store.command import Command
 from catalog.store.replica import Replica
-from catalog.values.commands import DeregisterNode, Operation, batches
+from catalog.store.transactions import batches
 
 log = logging.getLogger("catalog")
 
@@ -54,21 +58,25 @@ class Reconciler(Part):
         await self._replica.barrier()
         server = self._replica.server
         members = self._members()
-        operations = reconcile(self._replica.registry, members, leader=server.id)
+        nodes = {view.node.name: view for view in self._replica.store[SERVICE_TABLE].nodes()}
+        operations = reconcile(nodes, members, leader=server.id)
         if trio.current_time() - self._begun < GRACE_SECONDS:  # gossip may not know all nodes yet
             known = self._agents.known
             operations = tuple(
                 one for one in operations if type(one) is not DeregisterNode or one.node in known
             )
-        for command in batches(self._guarded(operations, members)):
-            applied = await server.propose(encode(command))
+        for command in batches(self._guarded(operations, nodes, members)):
+            applied = await self._replica.propose(command)
             if not applied.ok:
                 log.info("reconciliation: %s", applied.detail)
         return self._interval
 
     def _guarded(
-        self, operations: Sequence[Operation], members: dict[str, MemberView]
-    ) -> Sequence[Operation]:
+        self,
+        operations: Sequence[Command[Any]],
+        nodes: dict[str, NodeView],
+        members: dict[str, MemberView],
+    ) -> Sequence[Command[Any]]:
         """Replace evictions if too many nodes failed at once."""
         if self._guard is None:
             return operations
@@ -76,7 +84,6 @@ class Reconciler(Part):
             self._term = self._replica.server.term
             self._guard = Guard(self._guard.share, self._guard.window)
         frozen = self._guard.frozen
-        nodes = {view.node.name: view for view in self._replica.registry.nodes()}
         admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())
         if frozen != self._guard.frozen:
             log.warning(

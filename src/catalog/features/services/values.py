@@ -9,10 +9,9 @@ node and the results of their checks: everything that a consumer needs to choose
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable, Mapping
 from sys import intern
-from typing import Any, TypeAlias
+from typing import Any, ClassVar, TypeAlias
 
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
@@ -41,6 +40,7 @@ from catalog.limits import (
     strings,
 )
 from catalog.rpc.needs import WRITE, Caller, Need
+from catalog.store.changes import ChangeKind
 from catalog.unchecked import replaced
 
 
@@ -214,6 +214,8 @@ class CheckState:
 class Instance:
     """A service with its node and the results of their checks."""
 
+    ENCODE_ONCE: ClassVar[bool] = True
+
     node: Node
     service: Service
     node_health: CheckState | None
@@ -314,6 +316,8 @@ class NodeCheck:
 class View:
     """The instances of a service at an index, sorted by node and ID."""
 
+    ENCODE_ONCE: ClassVar[bool] = True
+
     index: int
     """Increases when this service changes; while it has instances, only then."""
     name: str
@@ -342,14 +346,6 @@ class View:
         return replaced(self, instances=caller.visible(self.instances))
 
 
-class ChangeKind(enum.Enum):
-    """The kind of a change."""
-
-    ADDED = "added"
-    UPDATED = "updated"
-    REMOVED = "removed"
-
-
 @frozen
 class Change:
     """A change of one instance of a service."""
@@ -363,6 +359,8 @@ class Change:
 @frozen
 class Delta:
     """The changes of a service after `since`, up to and including `index`."""
+
+    ENCODE_ONCE: ClassVar[bool] = True
 
     since: int
     index: int

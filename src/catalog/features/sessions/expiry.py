@@ -13,21 +13,21 @@ import trio
 
 from catalog import Part
 from catalog.cluster.leader_task import check_leader, repeat_while_leading
-from catalog.features.history.values import RecordExpiry
 from catalog.features.sessions.leases import SessionClock
-from catalog.features.sessions.requests import RenewSession
+from catalog.features.sessions.table import (
+    SESSION_TABLE,
+    ExpireSession,
+    RenewSession,
+)
 from catalog.features.sessions.values import Session
-from catalog.rpc.codec import encode
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
-from catalog.values.commands import DestroySession, batches
+from catalog.store.transactions import batches
 
 log = logging.getLogger("catalog")
 
 COLLECT_SECONDS: Final = 0.1
 """New sessions are noticed together, because thousands may come at once."""
-RECORDED_MAX: Final = 64
-"""Locks that expire together and get an event with this cause in the history."""
 
 
 class Expiry(Part):
@@ -44,7 +44,7 @@ class Expiry(Part):
         await repeat_while_leading(
             self._replica.server,
             self._end_expired,
-            wait_change=lambda: self._replica.registry.wait_change(("sessions", "")),
+            wait_change=lambda: self._replica.store.wait_change(SESSION_TABLE.topic()),
             collect=COLLECT_SECONDS,
         )
 
@@ -55,7 +55,7 @@ class Expiry(Part):
         check_leader(self._replica.server)
         await self._begin()
         await self._replica.barrier()  # the session may be new
-        session = self._replica.registry.session(session_id)
+        session = self._replica.store[SESSION_TABLE].get(session_id)
         if session is None or session.ttl is None:
             return session
         if self._clock.renew(session_id, now=trio.current_time()):
@@ -74,16 +74,9 @@ class Expiry(Part):
         await self._begin()
         self._follow()
         expired = self._clock.expired(now=trio.current_time())
-        tables = self._replica.registry.tables
-        lost = [
-            RecordExpiry(key, session.node, session.ttl or 0.0)
-            for session in filter(None, map(tables.sessions.get, expired))
-            for key in tables.keys.held(session.id)
-        ]
-        for command in batches(map(DestroySession, expired)):
-            await self._replica.server.propose(encode(command))
-        if lost:
-            await self._replica.server.propose_many([encode(one) for one in lost[:RECORDED_MAX]])
+        sessions = filter(None, map(self._replica.store[SESSION_TABLE].get, expired))
+        for command in batches(ExpireSession(one.id, one.ttl or 0.0) for one in sessions):
+            await self._replica.propose(command)
         if expired:
             log.info("%d sessions expired", len(expired))
         return max(0.0, self._clock.deadline - trio.current_time())
@@ -97,4 +90,4 @@ class Expiry(Part):
             self._follow()
 
     def _follow(self) -> None:
-        self._clock.follow(self._replica.registry.sessions(), now=trio.current_time())
+        self._clock.follow(self._replica.store[SESSION_TABLE].all(), now=trio.current_time())

@@ -34,23 +34,30 @@ from attrs import evolve, frozen
 
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
-from catalog.features.kv.queries import Get, Items
-from catalog.features.kv.values import FencingToken, KeyValue
-from catalog.features.sessions.requests import RenewSession
-from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
-from catalog.rpc.request import Ask
-from catalog.store.query import Consistency, Read
-from catalog.values.commands import (
+from catalog.features.kv.commands import (
+    LOCK_DELAYED,
+    LOCKED,
     Acquire,
-    CreateSession,
-    DestroySession,
     ExpectHolder,
     PutKey,
     Release,
-    Transaction,
 )
-from catalog.values.results import Applied, Refusal
+from catalog.features.kv.queries import Get, Items
+from catalog.features.kv.values import FencingToken, KeyValue
+from catalog.features.services.commands import UNKNOWN_CHECK, UNKNOWN_NODE
+from catalog.features.sessions.table import (
+    CHECK_CRITICAL,
+    UNKNOWN_SESSION,
+    CreateSession,
+    DestroySession,
+    RenewSession,
+)
+from catalog.features.sessions.values import Session
+from catalog.rpc.request import Ask
+from catalog.store.command import Applied, Refusal
+from catalog.store.query import Consistency, Read
+from catalog.store.transactions import Transaction
+from catalog.store.write import Write
 from catalog.watch.background import background_task
 from quorumkit.backoff import pauses
 
@@ -71,7 +78,7 @@ PAUSE_SECONDS: Final = (0.05, 2.0)
 SLOTS_MAX: Final = 1024
 """Size of a semaphore."""
 
-TEMPORARY: Final = (Refusal.UNKNOWN_NODE, Refusal.UNKNOWN_CHECK, Refusal.CHECK_CRITICAL)
+TEMPORARY: Final = (UNKNOWN_NODE, UNKNOWN_CHECK, CHECK_CRITICAL)
 """Refusals of a session that end once its agent has started."""
 
 
@@ -198,7 +205,7 @@ class LiveSession(Lease):
                     raise
                 repeated = True
                 continue
-            if applied.ok or (repeated and applied.refusal is Refusal.ID_TAKEN):
+            if applied.ok or (repeated and applied.refusal == Refusal.ID_TAKEN):
                 return
             if applied.refusal not in TEMPORARY or trio.current_time() >= give_up:
                 raise Refused(applied)
@@ -324,7 +331,7 @@ class Held(Lease):
                             return
                         self.key = ""
                         self.session.give_back(key)
-                        delayed = delayed or refusal is Refusal.LOCK_DELAYED
+                        delayed = delayed or refusal == LOCK_DELAYED
                 if delayed:
                     await trio.sleep(next(pause))
                 else:
@@ -334,7 +341,7 @@ class Held(Lease):
                 log.info("still waiting for a lock: %s", error)
                 await trio.sleep(next(pause))
 
-    async def _acquire(self, key: str) -> Refusal | None:
+    async def _acquire(self, key: str) -> str | None:
         """Acquire a key; return why it is not free, if so.
 
         After an error the outcome is unknown. Acquiring a key again has no further effect, so the
@@ -354,10 +361,10 @@ class Held(Lease):
                 assert isinstance(entry, KeyValue), "acquiring a key returns it"
                 self._token, self._index = entry.token, applied.index
                 return None
-            if applied.refusal is Refusal.UNKNOWN_SESSION:
+            if applied.refusal == UNKNOWN_SESSION:
                 self.session.lose(f"session {self.session.id} has ended at the servers")
                 raise SessionLost(self.session.lost)
-            if applied.refusal not in (Refusal.LOCKED, Refusal.LOCK_DELAYED):
+            if applied.refusal not in (LOCKED, LOCK_DELAYED):
                 raise Refused(applied)
             return applied.refusal
 

@@ -1,123 +1,185 @@
-"""The table of sessions.
+"""The table of sessions, with its commands and queries.
 
 A session ends when it is destroyed (by its owner, or by the leader after its TTL), when its node is
-deregistered, and when one of its checks becomes critical or is deregistered.
-`catalog.features.kv.locks` then releases its keys.
+deregistered, and when one of its checks becomes critical or is deregistered. The triggers of other
+features then release its keys and delete its prepared queries.
 """
 
 from __future__ import annotations
 
-from attrs import Factory, define
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, ClassVar, Final
 
+from attrs import field, frozen
+from attrs.validators import instance_of
+
+from catalog import Command, Query, Refusal, Refuse, Table
+from catalog.features.services.checks import Status
+from catalog.features.services.commands import (
+    require_node,
+    unknown_check,
+)
+from catalog.features.services.records import own_checks
+from catalog.features.services.table import SERVICE_TABLE
+from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.values import Session
-from catalog.state.rows import Groups, Indexes, Rows, written
-from catalog.store.snapshot import SessionsImage
-from catalog.values.results import Reason, Refusal
+from catalog.limits import (
+    check_name,
+    check_optional_name,
+)
+from catalog.rpc.needs import FILTERED, WRITE, Need
+from catalog.rpc.request import Answerer, Request, request
+
+if TYPE_CHECKING:
+    from catalog import Store
 
 
-@define
-class SessionTable:
-    """Sessions by ID, by node, and by the checks on which they depend."""
+UNKNOWN_SESSION: Final = "unknown session"
+CHECK_CRITICAL: Final = "check critical"
+"""The codes of refusals; the second means that a session would depend on a critical check."""
 
-    index: int = 0
-    """Index of the last creation or end of a session."""
-    _rows: Rows[str, Session] = Factory(Rows)
-    _by_node: Groups[str] = Factory(Groups)
-    _by_check: Groups[tuple[str, str]] = Factory(Groups)
-    """The sessions by node and check ID."""
-    _indexes: Indexes = Factory(Indexes)
-    """The index of each node's sessions."""
 
-    def get(self, session_id: str) -> Session | None:
-        """Return a session, or `None`."""
-        return self._rows.get(session_id)
+def _check_key(node: str, check_id: str) -> str:
+    return f"{node}\0{check_id}"
 
-    def create(self, session: Session, index: int) -> Reason | None:
-        """Add a session."""
-        if session.id in self._rows:
-            return Refusal.ID_TAKEN, (
-                f"session {session.id!r} already exists; nothing changed: choose another ID at "
-                f"random"
-            )
-        session = written(session, None, index)
-        self._rows.set(session.id, session)
-        self._link(session)
-        return None
 
-    def remove(self, session_id: str) -> Session | None:
-        """Remove a session and return it; `None` if it does not exist."""
-        if session := self._rows.delete(session_id):
-            self._by_node.discard(session.node, session_id)
-            for check_id in session.checks:
-                self._by_check.discard((session.node, check_id), session_id)
-        return session
+SESSION_TABLE: Final = Table(
+    "sessions",
+    Session,
+    "id",
+    {
+        "node": lambda session: [session.node],
+        "check": lambda session: [_check_key(session.node, one) for one in session.checks],
+    },
+)
 
-    def on_node(self, node: str) -> tuple[str, ...]:
-        """Return the IDs of a node's sessions, sorted."""
-        return self._by_node.of(node)
 
-    def on_check(self, node: str, check_id: str) -> tuple[str, ...]:
-        """Return the IDs of the sessions that depend on a check, sorted."""
-        return self._by_check.of((node, check_id))
+@SESSION_TABLE.on_change_of(SERVICE_TABLE)
+def _end_with_node_or_check(
+    db: Store, old: NodeView | Instance | None, new: NodeView | Instance | None
+) -> None:
+    if old is None:
+        return
+    sessions, node = db[SESSION_TABLE], old.node.name
+    if new is None and db[SERVICE_TABLE].bare_node(node) is None:
+        groups = [("node", node)]
+    else:
+        groups = [("check", _check_key(node, one)) for one in _lost_checks(old, new)]
+    for group in groups:
+        for session in sessions.where(*group):
+            sessions.delete(session.id)
 
-    def sessions(self, node: str = "") -> tuple[Session, ...]:
-        """Return all sessions, or those of a node, sorted by ID."""
-        ids = self.on_node(node) if node else sorted(self._rows)
-        return tuple(filter(None, map(self._rows.get, ids)))
 
-    def node_index(self, node: str) -> int:
-        """Return the index of the last creation or end of a session of this node."""
-        return self._indexes.of(node)
+def _lost_checks(old: NodeView | Instance, new: NodeView | Instance | None) -> list[str]:
+    """Return the IDs of the checks that are critical after a change, or that it removed."""
+    after = {state.id: state.status for state in own_checks(new)}
+    critical = [check_id for check_id, status in after.items() if status is Status.CRITICAL]
+    return critical + [state.id for state in own_checks(old) if state.id not in after]
 
-    def session_index(self, session_id: str) -> int:
-        """Return the index of a session; of an unknown one, that of the last end of any."""
-        session = self._rows.get(session_id)
-        return self._indexes.extinction if session is None else session.modify_index
 
-    def commit(self, index: int) -> list[Session]:
-        """Commit the current entry; return the sessions that it created or ended."""
-        before = self._rows.commit()
-        if not before:
-            return []
-        touched = []
-        for session_id, old in before.items():
-            new = self._rows.get(session_id)
-            if old is not None:
-                self._indexes.end(old.node, index)
-                touched.append(old)
-            if new is not None:
-                touched.append(new)
-        for session in touched:
-            if session.node in self._by_node:
-                self._indexes.move(session.node, index)
-        self.index = index if touched else self.index
-        return touched
-
-    def rollback(self) -> None:
-        """Undo the current entry."""
-        if self._rows.touched:
-            self._rows.rollback()
-            self._by_node.clear()
-            self._by_check.clear()
-            for session in self._rows.values():
-                self._link(session)
-
-    def image(self) -> SessionsImage:
-        """Return the content of this table in canonical order."""
-        return SessionsImage(
-            self.sessions(), self.index, self._indexes.image(), self._indexes.extinction
+def require_session(db: Store, session_id: str) -> None:
+    """Raise `Refuse` if a session does not exist."""
+    if db[SESSION_TABLE].get(session_id) is None:
+        raise Refuse(
+            f"invalid session {session_id!r}: it does not exist, or has ended; nothing changed: "
+            f"create another one",
+            UNKNOWN_SESSION,
         )
 
-    @classmethod
-    def from_image(cls, image: SessionsImage) -> SessionTable:
-        """Return the table with this content."""
-        rows = Rows({session.id: session for session in image.sessions})
-        table = cls(image.index, rows, indexes=Indexes(image.extinction_index, dict(image.indexes)))
-        for session in image.sessions:
-            table._link(session)
-        return table
 
-    def _link(self, session: Session) -> None:
-        self._by_node.add(session.node, session.id)
+def _needs_to_change(db: Store, session_id: str) -> tuple[Need, ...]:
+    session = db[SESSION_TABLE].get(session_id)
+    return () if session is None else (Need("session", WRITE, session.node),)
+
+
+@frozen
+class CreateSession(Command[None]):
+    """Create a session. Its node and checks must exist, and no check may be critical."""
+
+    session: Session = field(validator=instance_of(Session))
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        session, node = self.session, self.session.node
+        record = require_node(db, node)
         for check_id in session.checks:
-            self._by_check.add((session.node, check_id), session.id)
+            state = record.state(check_id)
+            if state is None:
+                raise unknown_check(check_id, node)
+            if state.status is Status.CRITICAL:
+                raise Refuse(
+                    f"check {check_id!r} on node {node!r} is in critical state; no session was "
+                    f"created: wait until it passes, or create the session without it",
+                    CHECK_CRITICAL,
+                )
+        if db[SESSION_TABLE].get(session.id) is not None:
+            raise Refuse(
+                f"session {session.id!r} already exists; nothing changed: choose another ID at "
+                f"random",
+                Refusal.ID_TAKEN,
+            )
+        db[SESSION_TABLE].put(session)
+
+    def needs(self, _db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return (Need("session", WRITE, self.session.node),)
+
+
+@frozen
+class DestroySession(Command[None]):
+    """End a session; an unknown one is not an error."""
+
+    session: str = field(validator=check_name)
+
+    def apply(self, db: Store) -> None:
+        """See `Command.apply`."""
+        db[SESSION_TABLE].delete(self.session)
+
+    def needs(self, db: Store) -> Iterable[Need]:
+        """See `Command.needs`."""
+        return _needs_to_change(db, self.session)
+
+
+@frozen
+class ExpireSession(DestroySession):
+    """End a session that was not renewed in time."""
+
+    internal: ClassVar[bool] = True
+
+    ttl: float
+
+
+@request(needs=FILTERED)
+@frozen
+class Sessions(Query[tuple[Session, ...]]):
+    """Return all sessions, or those of one node."""
+
+    node: str = field(default="", validator=check_optional_name)
+
+    def run(self, db: Store) -> tuple[Session, ...]:
+        """See `Query.run`."""
+        table = db[SESSION_TABLE]
+        return table.where("node", self.node) if self.node else table.all()
+
+
+@request(needs=FILTERED)
+@frozen
+class GetSession(Query[Session | None]):
+    """Return a session."""
+
+    session: str = field(validator=check_name)
+
+    def run(self, db: Store) -> Session | None:
+        """See `Query.run`."""
+        return db[SESSION_TABLE].get(self.session)
+
+
+@request(Answerer.LEADER, needs=lambda renew, node: _needs_to_change(node.db, renew.session))
+@frozen
+class RenewSession(Request[Session | None]):
+    """Keep a session alive for another TTL; `None`: the session has ended.
+
+    Only the leader can answer, because it counts the time.
+    """
+
+    session: str = field(validator=check_name)

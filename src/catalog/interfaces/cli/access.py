@@ -28,20 +28,22 @@ from catalog.features.acl.requests import (
     SetAgentToken,
     Tokens,
 )
-from catalog.features.acl.values import (
-    ANONYMOUS,
-    HIDDEN,
+from catalog.features.acl.tables import (
     AccessCommand,
     DeletePolicy,
     DeleteRole,
     DeleteToken,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from catalog.features.acl.values import (
+    ANONYMOUS,
+    HIDDEN,
     Identity,
     Policy,
     ResolvedToken,
     Role,
-    SetPolicy,
-    SetRole,
-    SetToken,
     Token,
 )
 from catalog.interfaces.cli.connection import LOCAL, Local

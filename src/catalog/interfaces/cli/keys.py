@@ -11,6 +11,7 @@ from typing import Any
 from cyclopts import App
 
 import catalog
+from catalog.features.kv.commands import Acquire, PutKey, Release
 from catalog.features.kv.queries import Keys
 from catalog.features.kv.values import KeyValue
 from catalog.interfaces.cli import plain
@@ -25,8 +26,8 @@ from catalog.interfaces.cli.parameters import (
     consistency,
 )
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.requests.writes import Write
-from catalog.values.commands import Acquire, Operation, PutKey, Release
+from catalog.store.command import Command
+from catalog.store.write import Write
 
 IMPORT_KEYS_MAX = 64
 """Keys that are imported in one transaction."""
@@ -118,7 +119,7 @@ async def put(
     at_most_one(cas=cas, acquire=acquire, release=release)
     content = _content(value, base64=base64)
     if acquire:
-        command: Operation = Acquire(key, content, acquire, flags=flags)
+        command: Command[Any] = Acquire(key, content, acquire, flags=flags)
     elif release:
         command = Release(key, content, release, flags=flags)
     else:

@@ -22,6 +22,7 @@ from catalog.cluster.requests import (
     ChangeKeyring,
     KeyAction,
 )
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.features.events.requests import Events, FireEvent
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
@@ -36,9 +37,8 @@ from catalog.interfaces.cli.parameters import (
     Stale,
     consistency,
 )
-from catalog.requests.writes import Write
 from catalog.snapshots import restore, save, unpack
-from catalog.values.commands import SetAutopilotConfig
+from catalog.store.write import Write
 from quorumkit.durable_files import write_durably
 
 operator = App(name="operator", help="Inspect and manage the servers.")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import isfinite
 
 from catalog.cluster.requests import Info, MemberHealth
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates
 from catalog.features.services.checks import Status
 from catalog.features.services.values import CheckState, Instance
 from catalog.interfaces.cli import plain

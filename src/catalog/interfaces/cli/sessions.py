@@ -5,7 +5,7 @@ from __future__ import annotations
 from cyclopts import App
 
 from catalog.cluster.requests import Info
-from catalog.features.sessions.requests import GetSession, RenewSession
+from catalog.features.sessions.table import GetSession, RenewSession
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere

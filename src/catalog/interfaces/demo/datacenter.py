@@ -9,6 +9,7 @@ import trio
 from attrs import define, field
 
 import catalog
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer
@@ -17,8 +18,7 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import Site
 from catalog.interfaces.demo.verify import count_lost
-from catalog.requests.writes import Write
-from catalog.values.commands import SetQuery
+from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Datacenter", "start_datacenters"]

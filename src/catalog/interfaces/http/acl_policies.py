@@ -12,7 +12,8 @@ import trio
 from starlette.responses import Response
 
 from catalog.features.acl.requests import Policies, Roles
-from catalog.features.acl.values import DeletePolicy, DeleteRole, Policy, Role, SetPolicy, SetRole
+from catalog.features.acl.tables import DeletePolicy, DeleteRole, SetPolicy, SetRole
+from catalog.features.acl.values import Policy, Role
 from catalog.interfaces.http.acl_json import (
     TEMPLATES,
     identities_of,

@@ -22,17 +22,15 @@ from catalog.features.acl.requests import (
     SetAgentToken,
     Tokens,
 )
-from catalog.features.acl.values import (
-    EVERYWHERE,
-    HIDDEN,
+from catalog.features.acl.tables import (
+    UNKNOWN_ACCESS,
     AccessCommand,
     DeletePolicy,
     DeleteRole,
     DeleteToken,
-    ResolvedToken,
     SetToken,
-    Token,
 )
+from catalog.features.acl.values import EVERYWHERE, HIDDEN, ResolvedToken, Token
 from catalog.interfaces.http.acl_json import (
     identities_of,
     links_of,
@@ -46,7 +44,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
 from catalog.interfaces.http.responses import empty, read_headers
-from catalog.values.results import Refusal
 
 __all__ = [
     "authorize",
@@ -295,7 +292,7 @@ async def change(call: Call, command: AccessCommand) -> None:
     applied = await call.ask(ChangeAccess(command))
     if not applied.ok:
         deleted = isinstance(command, DeletePolicy | DeleteRole | DeleteToken)
-        missing = applied.refusal is Refusal.UNKNOWN_ACCESS and deleted
+        missing = applied.refusal == UNKNOWN_ACCESS and deleted
         raise HttpError(404 if missing else 400, applied.detail)
 
 

@@ -8,6 +8,14 @@ from typing import Any
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+)
 from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
 from catalog.features.services.values import Instance, Node
 from catalog.interfaces.http import field_names
@@ -25,16 +33,8 @@ from catalog.interfaces.http.to_json import (
     node,
     node_services,
 )
-from catalog.values.commands import (
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
-    Operation,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-    Transaction,
-)
+from catalog.store.command import Command
+from catalog.store.transactions import Transaction
 from catalog.wan.requests import Datacenters
 
 __all__ = [
@@ -60,7 +60,7 @@ async def register(call: Call) -> Response:
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
         raise HttpError(400, "Must provide node and address: nothing was registered")
-    steps: list[Operation] = [RegisterNode(await _node(call, fields, name), update=not skip)]
+    steps: list[Command[Any]] = [RegisterNode(await _node(call, fields, name), update=not skip)]
     if "Service" in fields:
         service = service_of(fields.object("Service"))
         steps.append(RegisterService(name, service, keep_checks=True))
@@ -89,7 +89,7 @@ async def deregister(call: Call) -> Response:
     if not name:
         raise HttpError(400, "Must provide node: nothing was removed")
     service_id, check_id = fields.text("ServiceID"), fields.text("CheckID")
-    command: Operation = DeregisterNode(name)
+    command: Command[Any] = DeregisterNode(name)
     if service_id:
         command = DeregisterService(name, service_id)
     elif check_id:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -12,7 +12,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import COORDINATE_FIELDS, Json, coordinate
-from catalog.values.commands import SetCoordinates
 from catalog.wan.requests import Datacenters, WanServer
 
 __all__ = ["datacenters", "node", "nodes", "update"]

@@ -21,7 +21,7 @@ from catalog.errors import (
     Refused,
     ServersNeeded,
 )
-from catalog.values.results import Refusal
+from catalog.store.command import Refusal
 
 __all__ = ["NO_LEADER", "HttpError", "http_error_of"]
 
@@ -51,7 +51,7 @@ def http_error_of(error: CatalogError | ValueError | TypeError) -> HttpError:
             return HttpError(403, str(error))
         case AccessDisabled():
             return HttpError(401, str(error))
-        case Refused() if error.applied.refusal is Refusal.DENIED:
+        case Refused() if error.applied.refusal == Refusal.DENIED:
             return HttpError(403, str(error))
         case ServersNeeded():
             return HttpError(501, str(error))

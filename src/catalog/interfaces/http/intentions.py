@@ -12,6 +12,7 @@ from urllib.parse import quote, unquote
 
 from starlette.responses import Response
 
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.values import KeyValue
 from catalog.interfaces.http.bodies import Fields, read_fields
@@ -19,7 +20,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.to_json import Json
-from catalog.values.commands import DeleteKey, PutKey
 
 __all__ = ["check", "delete", "get", "listing", "match", "put"]
 

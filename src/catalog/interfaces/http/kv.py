@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from starlette.responses import Response
 
 from catalog.errors import Refused
+from catalog.features.kv.commands import (
+    LOCK_DELAYED,
+    LOCKED,
+    NOT_HOLDER,
+    UNKNOWN_KEY,
+    Acquire,
+    DeleteKey,
+    PutKey,
+    Release,
+)
 from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.sessions.table import UNKNOWN_SESSION
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
@@ -15,8 +26,7 @@ from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty, json_list
 from catalog.interfaces.http.to_json import key_value
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.values.commands import Acquire, Command, DeleteKey, PutKey, Release
-from catalog.values.results import Refusal
+from catalog.store.command import Command, Refusal
 
 __all__ = ["delete", "get", "put"]
 
@@ -29,10 +39,10 @@ RAW_HEADERS: Final = {
 CONDITIONS: Final = ("cas", "acquire", "release")
 NO: Final = {
     Refusal.CONFLICT,
-    Refusal.LOCKED,
-    Refusal.LOCK_DELAYED,
-    Refusal.NOT_HOLDER,
-    Refusal.UNKNOWN_KEY,
+    LOCKED,
+    LOCK_DELAYED,
+    NOT_HOLDER,
+    UNKNOWN_KEY,
 }
 """Refusals that are reported as `false`, and not as an error."""
 
@@ -67,7 +77,7 @@ async def put(call: Call) -> Response:
         raise HttpError(400, f"Conflicting flags: {' and '.join(given)}; use one of them")
     flags = call.number("flags") or 0
     value = await read_bytes(call.request, limit=VALUE_BYTES_MAX)
-    command: Command
+    command: Command[Any]
     match given:
         case ["acquire"]:
             command = Acquire(key, value, _session(call, "acquire"), flags=flags)
@@ -78,7 +88,7 @@ async def put(call: Call) -> Response:
     try:
         return call.json(await write(call, command, no=NO))
     except Refused as refused:
-        if refused.applied.refusal is Refusal.UNKNOWN_SESSION:  # clients look for Consul's words
+        if refused.applied.refusal == UNKNOWN_SESSION:  # clients look for Consul's words
             raise HttpError(500, f'invalid session "{call.text(given[0])}"') from None
         raise
 

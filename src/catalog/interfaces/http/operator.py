@@ -18,6 +18,7 @@ from catalog.cluster.operator import (
     TransferLeadership,
 )
 from catalog.cluster.requests import InspectCluster
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.queries import Nodes
 from catalog.interfaces.http.bodies import read_fields
@@ -26,9 +27,8 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
+from catalog.store.command import Refusal
 from catalog.store.query import Consistency
-from catalog.values.commands import SetAutopilotConfig
-from catalog.values.results import Refusal
 
 __all__ = [
     "autopilot_health",

@@ -50,7 +50,7 @@ class Options:
     near: str | None = None
     node_meta: Mapping[str, str] = field(factory=dict, hash=False)
     replication: str = ""
-    """See `Read.replication`."""
+    """See `ServiceQuery.replication`."""
     pretty: bool = False
     token: str = field(default="", repr=False)
     """The secret of the client's token; empty: it presents none."""

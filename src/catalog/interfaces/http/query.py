@@ -8,6 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
+from catalog.features.queries.table import DeleteQuery, SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
@@ -16,7 +17,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
-from catalog.values.commands import DeleteQuery, SetQuery
 from quorumkit.listeners import plain_host
 
 __all__ = ["create", "delete", "execute", "explain", "listing", "one", "replace"]

@@ -13,17 +13,16 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog.errors import Refused
-from catalog.features.services.queries import Lookup
+from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.interfaces.filters import Fields, parse_filter
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.requests.writes import Write
+from catalog.store.command import Applied, Command
 from catalog.store.query import Consistency, Read, Reply
-from catalog.values.commands import Command
-from catalog.values.results import Applied, Refusal
+from catalog.store.write import Write
 
 __all__ = ["apply", "filter_of", "near_of", "read", "respond_list", "write"]
 
@@ -40,13 +39,14 @@ async def read(call: Call, request: Read[T]) -> tuple[T, dict[str, str]]:
     wanted: Read[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
         wanted = evolve(request, max_age=options.max_age)
+    if isinstance(wanted, ServiceQuery):
+        wanted = evolve(wanted, replication=options.replication)
     spread = 1 + call.site.random.random() * WAIT_SPREAD
     reply: Reply[T] = await call.ask(
         evolve(
             wanted,
             consistency=Consistency.STALE if options.stale else Consistency.DEFAULT,
             max_stale=options.max_stale,
-            replication=options.replication,
             after=options.index or None,
             wait=max(options.wait * spread, INTERVAL_SECONDS_MIN),
         )
@@ -110,7 +110,7 @@ def near_of(call: Call) -> str:
     return call.site.name if call.is_here else ""
 
 
-async def write(call: Call, command: Command, *, no: Collection[Refusal] = ()) -> bool:
+async def write(call: Call, command: Command[Any], *, no: Collection[str] = ()) -> bool:
     """Apply a command; return `False` if it was refused for one of the reasons in `no`.
 
     Raises:
@@ -125,6 +125,6 @@ async def write(call: Call, command: Command, *, no: Collection[Refusal] = ()) -
     raise Refused(applied)
 
 
-async def apply(call: Call, command: Command) -> Applied:
+async def apply(call: Call, command: Command[Any]) -> Applied:
     """Apply a command, and return its result."""
     return await call.ask(Write(command))

@@ -8,14 +8,19 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from catalog.cluster.requests import Info
-from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.table import (
+    CreateSession,
+    DestroySession,
+    GetSession,
+    RenewSession,
+    Sessions,
+)
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
-from catalog.values.commands import CreateSession, DestroySession
 
 __all__ = ["create", "destroy", "info", "listing", "of_node", "renew"]
 

@@ -10,13 +10,37 @@ import base64
 import binascii
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog.features.kv.commands import (
+    UNKNOWN_KEY,
+    Acquire,
+    DeleteKey,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadKey,
+    ReadTree,
+    Release,
+)
 from catalog.features.kv.values import KeyValue
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    ReadCheck,
+    ReadNode,
+    ReadService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+)
 from catalog.features.services.queries import Nodes
 from catalog.features.services.values import Instance, NodeCheck
+from catalog.features.sessions.table import DestroySession
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_list
 from catalog.interfaces.http.endpoint import Call
@@ -24,31 +48,8 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.values.commands import (
-    BATCH_COMMANDS_MAX,
-    Acquire,
-    DeleteKey,
-    DeregisterCheck,
-    DeregisterNode,
-    DeregisterService,
-    DestroySession,
-    ExpectAbsent,
-    ExpectHolder,
-    ExpectIndex,
-    PutKey,
-    ReadCheck,
-    ReadKey,
-    ReadNode,
-    ReadService,
-    ReadTree,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-    Release,
-    Step,
-    Transaction,
-)
-from catalog.values.results import Applied, Refusal, Value
+from catalog.store.command import Applied, Command
+from catalog.store.transactions import BATCH_COMMANDS_MAX, Transaction
 
 __all__ = ["commit"]
 
@@ -69,7 +70,7 @@ async def commit(call: Call) -> Response:
     if not operations:
         return call.json({"Results": None, "Errors": None})
     names = await _names_by_id(call, operations)
-    steps: list[Step] = []
+    steps: list[Command[Any]] = []
     invalid: dict[int, str] = {}
     for at, operation in enumerate(operations):
         try:
@@ -91,26 +92,28 @@ async def commit(call: Call) -> Response:
     return call.json({"Results": results or None, "Errors": None})
 
 
-def _errors(steps: list[Step], applied: Applied, invalid: Mapping[int, str]) -> list[to_json.Json]:
+def _errors(
+    steps: list[Command[Any]], applied: Applied, invalid: Mapping[int, str]
+) -> list[to_json.Json]:
     found = []
     for at, part in enumerate(applied.parts):
         if part.ok:
             continue
         step, text = steps[at], invalid.get(at, part.detail)
-        if part.refusal is Refusal.UNKNOWN_KEY and isinstance(step, ReadKey):
+        if part.refusal == UNKNOWN_KEY and isinstance(step, ReadKey):
             text = f'key "{step.key}" doesn\'t exist'  # Consul's words
         found.append({"OpIndex": at, "What": text})
     return found or [{"OpIndex": 0, "What": applied.detail}]
 
 
-def _results(step: Step, values: tuple[Value, ...]) -> list[to_json.Json]:
+def _results(step: Command[Any], values: tuple[Any, ...]) -> list[to_json.Json]:
     """Return the results of one operation; Consul has none for those that delete something."""
     if isinstance(step, ReadKey) and not values:
         return [{"KV": to_json.key_value(KeyValue(step.key, b""))}]
     return [_result(value, with_value=isinstance(step, READS)) for value in values]
 
 
-def _result(value: Value, *, with_value: bool) -> to_json.Json:
+def _result(value: Any, *, with_value: bool) -> to_json.Json:
     match value:
         case KeyValue():
             return {"KV": to_json.key_value(value, value=with_value)}
@@ -132,7 +135,7 @@ async def _names_by_id(call: Call, operations: tuple[Fields, ...]) -> dict[str, 
     return {view.node.id: view.node.name for view in views if view.node.id}
 
 
-def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
+def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Command[Any]:
     """Return an operation as a step of a transaction.
 
     Raises:
@@ -152,7 +155,7 @@ def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Step:
     raise HttpError(400, f"one of {', '.join(readers)} must be given")
 
 
-def _kv(verb: str, fields: Fields) -> Step | None:
+def _kv(verb: str, fields: Fields) -> Command[Any] | None:
     key, flags = fields.text("Key"), fields.number("Flags")
     match verb:
         case "set":
@@ -199,7 +202,9 @@ def _value(fields: Fields) -> bytes:
         raise HttpError(400, f"Value is not valid base64: {error}") from None
 
 
-def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]) -> Step | None:
+def _node(
+    verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]
+) -> Command[Any] | None:
     inner = fields.object("Node")
     inner.only(field_names.NODE)
     name, node_id = inner.text("Node"), inner.text("ID")
@@ -223,7 +228,7 @@ def _node(verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str
             return None
 
 
-def _service(verb: str, fields: Fields) -> Step | None:
+def _service(verb: str, fields: Fields) -> Command[Any] | None:
     node, inner = fields.text("Node"), fields.object("Service")
     service_id = inner.text("ID") or inner.text("Service")
     index = inner.number("ModifyIndex")
@@ -242,7 +247,7 @@ def _service(verb: str, fields: Fields) -> Step | None:
             return None
 
 
-def _check(verb: str, fields: Fields) -> Step | None:
+def _check(verb: str, fields: Fields) -> Command[Any] | None:
     inner = fields.object("Check")
     node, check_id = inner.text("Node"), inner.text("CheckID")
     index = inner.number("ModifyIndex")
@@ -262,11 +267,11 @@ def _check(verb: str, fields: Fields) -> Step | None:
             return None
 
 
-def _session(verb: str, fields: Fields) -> Step | None:
+def _session(verb: str, fields: Fields) -> Command[Any] | None:
     return DestroySession(fields.object("Session").text("ID")) if verb == "delete" else None
 
 
-KINDS: Final[dict[str, Callable[[str, Fields], Step | None]]] = {
+KINDS: Final[dict[str, Callable[[str, Fields], Command[Any] | None]]] = {
     "KV": _kv,
     "Service": _service,
     "Check": _check,

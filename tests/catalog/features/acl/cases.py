@@ -35,6 +35,7 @@ from catalog.cluster.requests import (
     Metrics,
     Reload,
 )
+from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.acl.requests import (
     AgentToken,
@@ -47,8 +48,8 @@ from catalog.features.acl.requests import (
     SetAgentToken,
     Tokens,
 )
-from catalog.features.acl.values import DeleteRole
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.acl.tables import DeleteRole
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Events, FireEvent
 from catalog.features.gossip_services.requests import GossipServices
@@ -58,6 +59,17 @@ from catalog.features.history.requests import (
     LockHolders,
     Overview,
     ReportAgent,
+)
+from catalog.features.kv.commands import (
+    Acquire,
+    DeleteKey,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadKey,
+    ReadTree,
+    Release,
 )
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import (
@@ -80,12 +92,32 @@ from catalog.features.queries.requests import (
     Queries,
     RunQuery,
 )
+from catalog.features.queries.table import DeleteQuery, SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    ReadCheck,
+    ReadNode,
+    ReadService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    SetCheck,
+    SetNodeHealth,
+)
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
-from catalog.features.sessions.requests import GetSession, RenewSession, Sessions
+from catalog.features.sessions.table import (
+    CreateSession,
+    DestroySession,
+    GetSession,
+    RenewSession,
+    Sessions,
+)
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Request
-from catalog.values import commands as c
+from catalog.store.command import Command
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from catalog.watch.requests import Follow, FollowKeys, FollowMany
 
@@ -111,19 +143,19 @@ PLACE = Coordinate("node-x", (0.0,) * 8)
 SESSION = Session(ID, "node-x", "name-of-session", Behaviour.RELEASE, None, 0, ())
 QUERY = PreparedQuery(ID, QueryService("sv-a"), "qa")
 LOCAL = Service("sv-local", "mine", checks=[TtlCheck(600, id="ttl", notes="note-of-ttl")])
-DATA: list[c.Operation] = [
-    *(c.PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),
-    c.RegisterNode(NODE),
-    c.RegisterNode(Node("node-xy", "10.7.0.2")),
-    c.RegisterService("node-x", SERVICE),
-    c.RegisterService("node-xy", Service("sv-ab", "two", meta={"m": "instance-two"})),
-    c.RegisterCheck("node-x", CHECK, "one"),
-    c.RegisterCheck("node-x", CheckState("disk", Status.PASSING, "output-of-disk")),
-    c.SetCoordinates((PLACE,)),
-    c.CreateSession(SESSION),
-    c.Acquire("kb", b"value2", ID),
-    c.SetQuery(QUERY),
-    c.SetQuery(PreparedQuery(OTHER, QueryService("absent"), "qa-token", token="root")),
+DATA: list[Command[Any]] = [
+    *(PutKey(key, f"value{number}".encode()) for number, key in enumerate(NAMES["key"])),
+    RegisterNode(NODE),
+    RegisterNode(Node("node-xy", "10.7.0.2")),
+    RegisterService("node-x", SERVICE),
+    RegisterService("node-xy", Service("sv-ab", "two", meta={"m": "instance-two"})),
+    RegisterCheck("node-x", CHECK, "one"),
+    RegisterCheck("node-x", CheckState("disk", Status.PASSING, "output-of-disk")),
+    SetCoordinates((PLACE,)),
+    CreateSession(SESSION),
+    Acquire("kb", b"value2", ID),
+    SetQuery(QUERY),
+    SetQuery(PreparedQuery(OTHER, QueryService("absent"), "qa-token", token="root")),
 ]
 ONE = "service:read:sv-a node:read:node-x"
 MARKS = {
@@ -151,25 +183,25 @@ MARKS = {
 REMOVE_ONE = "service:write:sv-a|node:write:node-x"
 REMOVE_MINE = "service:write:sv-local|node:write:n1"
 STEPS: dict[str, list[Any]] = {
-    "": [c.ReadKey("ka"), c.ReadTree(), c.ReadNode("node-x"), c.ReadService("node-x", "one"),
-         c.ReadCheck("node-x", "own"), c.RegisterNode(NODE)],
-    "key:read:ka": [c.ExpectIndex("ka", 1), c.ExpectHolder("ka", ID), c.ExpectAbsent("ka")],
-    "key:write:ka": [c.PutKey("ka", b""), c.DeleteKey("ka"), c.Acquire("ka", b"", ID),
-                     c.Release("ka", b"", ID)],
-    "key:write:ka*": [c.DeleteKey("ka", recurse=True)],
+    "": [ReadKey("ka"), ReadTree(), ReadNode("node-x"), ReadService("node-x", "one"),
+         ReadCheck("node-x", "own"), RegisterNode(NODE)],
+    "key:read:ka": [ExpectIndex("ka", 1), ExpectHolder("ka", ID), ExpectAbsent("ka")],
+    "key:write:ka": [PutKey("ka", b""), DeleteKey("ka"), Acquire("ka", b"", ID),
+                     Release("ka", b"", ID)],
+    "key:write:ka*": [DeleteKey("ka", recurse=True)],
     "node:write:node-x": [
-        c.RegisterNode(Node("node-x", "10.8.0.1")), c.DeregisterNode("node-x"),
-        c.SetNodeHealth("node-x", Status.WARNING, ""), c.SetCoordinates((PLACE,)),
-        c.DeregisterCheck("node-x", "disk"), c.SetCheck("node-x", "disk", Status.WARNING, "")],
-    "service:write:sv-a": [c.RegisterCheck("node-x", CHECK, "one"),
-                           c.SetCheck("node-x", "own", Status.WARNING, "")],
-    "service:write:sv-a node:write:node-x": [c.RegisterCheck("node-x", CHECK)],
-    "service:write:sv-a service:write:new": [c.RegisterService("node-x", Service("new", "one"))],
-    REMOVE_ONE: [c.DeregisterService("node-x", "one"), c.DeregisterCheck("node-x", "own")],
-    "session:write:node-x": [c.CreateSession(SESSION), c.DestroySession(ID)],
-    "query:write:qa": [c.SetQuery(QUERY), c.DeleteQuery(ID)],
-    "query:write:qa service:read:new": [c.SetQuery(PreparedQuery(ID, QueryService("new")))],
-    "operator:write": [c.SetAutopilotConfig(AutopilotConfig())],
+        RegisterNode(Node("node-x", "10.8.0.1")), DeregisterNode("node-x"),
+        SetNodeHealth("node-x", Status.WARNING, ""), SetCoordinates((PLACE,)),
+        DeregisterCheck("node-x", "disk"), SetCheck("node-x", "disk", Status.WARNING, "")],
+    "service:write:sv-a": [RegisterCheck("node-x", CHECK, "one"),
+                           SetCheck("node-x", "own", Status.WARNING, "")],
+    "service:write:sv-a node:write:node-x": [RegisterCheck("node-x", CHECK)],
+    "service:write:sv-a service:write:new": [RegisterService("node-x", Service("new", "one"))],
+    REMOVE_ONE: [DeregisterService("node-x", "one"), DeregisterCheck("node-x", "own")],
+    "session:write:node-x": [CreateSession(SESSION), DestroySession(ID)],
+    "query:write:qa": [SetQuery(QUERY), DeleteQuery(ID)],
+    "query:write:qa service:read:new": [SetQuery(PreparedQuery(ID, QueryService("new")))],
+    "operator:write": [SetAutopilotConfig(AutopilotConfig())],
 }  # fmt: skip
 
 REQUESTS: dict[str, list[Request[Any]]] = {

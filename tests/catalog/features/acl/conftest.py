@@ -12,7 +12,8 @@ import pytest
 from catalog import Agent, AgentConfig, open_catalog
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import ChangeAccess
-from catalog.features.acl.values import Policy, SetPolicy, SetToken, Token
+from catalog.features.acl.tables import AccessTables, SetPolicy, SetToken
+from catalog.features.acl.values import Policy, Token
 from quorum import Config
 
 ROOT = "root"
@@ -40,7 +41,7 @@ async def agent(acl, eventually):
         if acl.enabled and acl.initial_management:
 
             async def has_token() -> bool:
-                table = agent.node.server.replica.registry.tables.access
+                table = AccessTables(agent.node.server.db)
                 return table.by_secret(ROOT) is not None
 
             await eventually(has_token)

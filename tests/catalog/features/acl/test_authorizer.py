@@ -23,27 +23,21 @@ from catalog.features.acl.requests import (
     ResolveToken,
     Tokens,
 )
-from catalog.features.acl.values import DeleteToken, SetToken, Token
+from catalog.features.acl.tables import DeleteToken, SetToken
+from catalog.features.acl.values import Token
+from catalog.features.kv.commands import DeleteKey, PutKey, ReadKey
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import Deregister, LocalServices, Register
 from catalog.features.queries.requests import ExecuteQuery, GetQuery, Queries
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Service
-from catalog.features.sessions.requests import Sessions
+from catalog.features.sessions.table import CreateSession, DestroySession, Sessions
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
-from catalog.values.commands import (
-    Batch,
-    CreateSession,
-    DeleteKey,
-    DestroySession,
-    PutKey,
-    ReadKey,
-    SetQuery,
-    Transaction,
-)
-from catalog.values.results import Refusal
+from catalog.store.command import Refusal
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import Write
 from catalog.watch.requests import Follow
 
 ROOT = "root"
@@ -125,7 +119,7 @@ async def test_a_batch_runs_only_its_permitted_commands(agent, make_token):
 
     applied = await agent.ask(Write(batch, acl_token=secret))
 
-    assert applied.refusal is Refusal.DENIED
+    assert applied.refusal == Refusal.DENIED
     assert [one.ok for one in applied.parts] == [False, True, False, True]
     assert ("a/1", "a/2") == (await agent.ask(Keys(acl_token=ROOT))).value
 

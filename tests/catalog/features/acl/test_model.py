@@ -12,7 +12,7 @@ import os
 from collections.abc import Iterator
 from functools import partial
 from random import Random
-from typing import Any, get_args
+from typing import Any
 from uuid import uuid4
 
 import dns.asyncquery
@@ -33,24 +33,27 @@ from catalog.features.acl.requests import (
     SetAgentToken,
     Tokens,
 )
-from catalog.features.acl.values import Identity, Policy, Role, SetPolicy, SetRole, SetToken, Token
+from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
+from catalog.features.acl.values import Identity, Policy, Role, Token
 from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Items
 from catalog.features.local.registrar import Registrar
 from catalog.features.local.requests import LocalChecks, LocalServices
 from catalog.features.queries.requests import Queries
+from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.queries import GetNode
-from catalog.features.sessions.requests import Sessions
+from catalog.features.sessions.table import Sessions
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http import disabled
 from catalog.interfaces.http.app import ROUTES, build_app
 from catalog.interfaces.http.endpoint import Site
-from catalog.requests.writes import Write
 from catalog.store.query import Reply
-from catalog.values.commands import Batch, DeregisterNode, Operation, Step, Transaction
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import Write
 from catalog.watch.requests import FollowMany
 from tests.catalog.features.acl import cases
 from tests.catalog.standard import REQUESTS
+from tests.catalog.stores import COMMANDS
 
 TOKENS = int(os.environ.get("ACCESS_TOKENS", "2"))
 LEVELS = ("deny", "write", "read")
@@ -125,7 +128,7 @@ def all_cases() -> Iterator[tuple[Any, str]]:
     for needs, steps in cases.STEPS.items():
         for step in steps:
             yield Write(Transaction([step])), needs
-            if isinstance(step, Operation):
+            if not step.reads_only:
                 yield Write(step), needs
     yield from ((one, needs) for needs, some in cases.REQUESTS.items() for one in some)
     for needs, lines in cases.ENDPOINTS.items():
@@ -250,7 +253,7 @@ def test_there_is_a_case_for_each_request_command_and_endpoint():
     """A new one must be added to `cases`."""
     every = [case for case, _ in all_cases()]
     assert set(REQUESTS) == {type(one) for one in every} - {str}
-    assert set(get_args(Step)) == {type(one) for some in cases.STEPS.values() for one in some}
+    assert set(COMMANDS) == {type(one) for some in cases.STEPS.values() for one in some}
     untried = {one for handlers in ROUTES.values() for one in handlers.values()}
     patterns = {compile_path(f"/{path}")[0]: handlers for path, handlers in ROUTES.items()}
     for method, path, *_ in (one.split() for one in every if isinstance(one, str)):

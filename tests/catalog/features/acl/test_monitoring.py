@@ -10,22 +10,24 @@ from catalog.features.history.requests import (
     ReportAgent,
 )
 from catalog.features.history.values import Problem
+from catalog.features.kv.commands import Acquire
 from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import Node, Service
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
-from catalog.values import commands as c
+from catalog.store.write import Write
 
 
 async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):
     """They do not use up the limit of a search either, which would reveal their texts."""
     root = agent.with_token("root")
     for node in ("open", "secret"):
-        await root.ask(Write(c.RegisterNode(Node(node, "10.0.0.1"))))
-        await root.ask(Write(c.CreateSession(Session(node, node, node_checks=()))))
+        await root.ask(Write(RegisterNode(Node(node, "10.0.0.1"))))
+        await root.ask(Write(CreateSession(Session(node, node, node_checks=()))))
         for name in ("open", "secret"):
-            await root.ask(Write(c.RegisterService(node, Service(name, checks=[TtlCheck(9)]))))
-            await root.ask(Write(c.Acquire(f"{name}/{node}", b"", node)))
+            await root.ask(Write(RegisterService(node, Service(name, checks=[TtlCheck(9)]))))
+            await root.ask(Write(Acquire(f"{name}/{node}", b"", node)))
     link = Problem("link", Status.WARNING, "the link to secret", peer="secret")
     await root.ask(ReportAgent("open", 1, (link,)))
     resources = "node", "service", "session", "key_prefix"

@@ -24,16 +24,17 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.server import AccessServer
-from catalog.features.acl.values import DeletePolicy, Policy, SetPolicy, SetToken, Token
+from catalog.features.acl.tables import DeletePolicy, SetPolicy, SetToken
+from catalog.features.acl.values import Policy, Token
 from catalog.features.kv.queries import Get
 from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.features.services.queries import GetNode
-from catalog.requests.writes import Write
-from catalog.rpc.codec import decode, encode
 from catalog.store.query import Consistency
-from catalog.values.commands import SetQuery
+from catalog.store.write import Write, encode
 from catalog.wan.requests import Datacenters, JoinWan
+from tests.catalog.stores import decode
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
 

@@ -8,25 +8,30 @@ import pytest
 from attrs import evolve
 
 from catalog.features.acl.rules import RulesError
-from catalog.features.acl.values import (
-    ANONYMOUS,
-    BUILT_IN,
-    MANAGEMENT,
+from catalog.features.acl.tables import (
+    IS_BUILT_IN,
+    TOKEN_TABLE,
+    UNKNOWN_ACCESS,
+    AccessTables,
     BootstrapAccess,
     DeletePolicy,
     DeleteRole,
     DeleteToken,
-    Identity,
-    Policy,
-    Role,
     SetPolicy,
     SetRole,
     SetToken,
+)
+from catalog.features.acl.values import (
+    ANONYMOUS,
+    BUILT_IN,
+    MANAGEMENT,
+    Identity,
+    Policy,
+    Role,
     Token,
 )
-from catalog.state.registry import Registry
-from catalog.store.restore import RestorableRegistry
-from catalog.values.results import Refusal
+from catalog.store.command import Refusal
+from tests.catalog.stores import Registry
 
 
 def uuid(number: int) -> str:
@@ -50,7 +55,7 @@ def change(registry, write):
 
 @pytest.fixture
 def table(registry):
-    return registry.tables.access
+    return AccessTables(registry)
 
 
 def test_the_first_state_has_built_in_policies_and_the_anonymous_token(table):
@@ -70,8 +75,8 @@ def test_links_by_name_become_links_by_id(change, table):
 
 def test_a_link_to_an_unknown_policy_or_role_is_refused(change, table):
     """A misspelt name must not silently give fewer permissions."""
-    assert Refusal.UNKNOWN_ACCESS is change(SetToken(TOKEN))
-    assert Refusal.UNKNOWN_ACCESS is change(SetRole(ROLE))
+    assert UNKNOWN_ACCESS == change(SetToken(TOKEN))
+    assert UNKNOWN_ACCESS == change(SetRole(ROLE))
     assert table.by_secret("secret") is None
 
 
@@ -103,8 +108,8 @@ def test_names_and_secrets_are_unique(change):
     """Two policies with one name would make links ambiguous."""
     change(SetPolicy(POLICY), SetToken(evolve(TOKEN, roles=())))
 
-    assert Refusal.ID_TAKEN is change(SetPolicy(evolve(POLICY, id=uuid(9))))
-    assert Refusal.ID_TAKEN is change(SetToken(evolve(TOKEN, accessor=uuid(9), roles=())))
+    assert Refusal.ID_TAKEN == change(SetPolicy(evolve(POLICY, id=uuid(9))))
+    assert Refusal.ID_TAKEN == change(SetToken(evolve(TOKEN, accessor=uuid(9), roles=())))
 
 
 @pytest.mark.parametrize("changed", [{"secret": "other"}, {"expires": 5.0}, {"local": True}])
@@ -113,7 +118,7 @@ def test_secret_expiry_and_locality_of_a_token_never_change(change, table, chang
     token = Token(uuid(3), "secret")
     change(SetToken(token))
 
-    assert Refusal.CONFLICT is change(SetToken(evolve(token, **changed)))
+    assert Refusal.CONFLICT == change(SetToken(evolve(token, **changed)))
     assert table.by_secret("secret") is not None
 
 
@@ -121,15 +126,15 @@ def test_a_new_token_does_not_replace_another_one(change):
     """`cas=0` creates a token, and any other index replaces the token with that index."""
     change(SetToken(Token(uuid(3), "secret")))
 
-    assert Refusal.CONFLICT is change(SetToken(Token(uuid(3), "secret"), cas=0))
+    assert Refusal.CONFLICT == change(SetToken(Token(uuid(3), "secret"), cas=0))
     assert change(SetToken(Token(uuid(3), "secret", "new text"), cas=1)) is None
 
 
 def test_built_in_policies_can_only_be_renamed(change, table):
     """Their rules are those of this version."""
-    assert Refusal.BUILT_IN is change(SetPolicy(Policy(MANAGEMENT.id, "weak")))
-    assert Refusal.BUILT_IN is change(DeletePolicy(MANAGEMENT.id))
-    assert Refusal.BUILT_IN is change(DeleteToken(ANONYMOUS.accessor))
+    assert IS_BUILT_IN == change(SetPolicy(Policy(MANAGEMENT.id, "weak")))
+    assert IS_BUILT_IN == change(DeletePolicy(MANAGEMENT.id))
+    assert IS_BUILT_IN == change(DeleteToken(ANONYMOUS.accessor))
 
     assert change(SetPolicy(evolve(MANAGEMENT, name="everything"))) is None
     assert table.policies("everything")[0].id == MANAGEMENT.id
@@ -146,7 +151,7 @@ def test_a_deleted_token_is_unknown(change, table):
     """Its secret can be used for another one."""
     change(SetToken(Token(uuid(3), "secret")), DeleteToken(uuid(3)))
     assert table.by_secret("secret") is None
-    assert Refusal.UNKNOWN_ACCESS is change(DeleteToken(uuid(3)))
+    assert UNKNOWN_ACCESS == change(DeleteToken(uuid(3)))
     assert change(SetToken(Token(uuid(4), "secret"))) is None
 
 
@@ -159,7 +164,7 @@ def test_the_first_token_is_created_once_and_again_after_a_reset(registry, write
 
     (done,) = write(registry, evolve(second, reset=1))
     assert done.ok
-    assert len(registry.tables.access.tokens()) == 3
+    assert len(AccessTables(registry).tokens()) == 3
 
 
 def test_snapshots_contain_the_access_state(change, registry):
@@ -168,14 +173,20 @@ def test_snapshots_contain_the_access_state(change, registry):
     other = Registry()
     other.restore(registry.to_bytes())
 
-    assert registry.tables.access == other.tables.access
+    one, two = AccessTables(registry), AccessTables(other)
+    assert (one.tokens(), one.policies(), one.roles()) == (
+        two.tokens(),
+        two.policies(),
+        two.roles(),
+    )
+    assert one.bootstrap == two.bootstrap > 0
     assert registry.to_bytes() == other.to_bytes()
 
 
 def test_readers_are_notified_of_changes(write):
     """This includes readers of tokens and policies, and requests whose token may be gone."""
-    registry, calls = RestorableRegistry(), []
-    registry.attach(("access", ""), lambda: calls.append(1))
+    registry, calls = Registry(), []
+    registry.attach(TOKEN_TABLE.topic(), lambda: calls.append(1))
     write(registry, SetToken(Token(uuid(3), "secret")), DeleteToken(uuid(9)))
 
     assert calls == [1]

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import Service
-from catalog.features.coordinates.requests import Coordinates
+from catalog.features.coordinates.table import Coordinates
 from catalog.features.events.requests import EVENTS_MAX, Events, FireEvent
 
 PATIENCE = 40.0

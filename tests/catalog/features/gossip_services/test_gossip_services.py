@@ -14,6 +14,7 @@ import trio.testing
 from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, connect
 from catalog.features.local.requests import LocalServices
 from catalog.features.services.queries import Checks, GetNode, Lookup, Services
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
@@ -163,7 +164,7 @@ async def test_results_have_both_kinds_and_the_log_has_only_one(mixed):
         assert ("a", "b") == (await agent.services())["web"]
         assert ["second", "spread"] == ids((await agent.ask(GetNode("x"))).value)
         assert 1 == [one.node.name for one in (await agent.ask(Checks())).value].count("x")
-    assert ["second", "stored"] == ids(server.node.server.replica.registry.lookup("web"))
+    assert ["second", "stored"] == ids(server.node.server.db[SERVICE_TABLE].view("web"))
 
 
 async def test_an_instance_can_change_its_replication(mixed, eventually):

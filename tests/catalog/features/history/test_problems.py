@@ -40,6 +40,6 @@ async def test_a_server_that_stops_reports_its_disk(tmp_path, monkeypatch, mock_
     """The disk may have filled up since the last look."""
     monkeypatch.setattr(shutil, "disk_usage", lambda _: (10**9, 10**9, 0))
     reports, sent = reporter({}, tmp_path)
-    await reports.report_crash(OSError("no space is left"))
+    await reports.report_failure(OSError("no space is left"))
 
     assert [["the disk of a is full", "a had to stop"]] == sent

@@ -7,33 +7,37 @@ from random import Random
 import pytest
 
 from catalog.features.history import timeline
-from catalog.features.history.timeline import Timeline
-from catalog.features.history.values import (
-    HistoryKind,
-    PastInstance,
-    Problem,
-    RecordAgent,
-    RecordLeader,
-)
+from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
+from catalog.features.history.values import HistoryKind, PastInstance, Problem
+from catalog.features.kv.commands import Acquire, PutKey
 from catalog.features.services.checks import HttpCheck, Status, TtlCheck
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterService,
+    RegisterNode,
+    RegisterService,
+    SetCheck,
+    SetNodeHealth,
+)
 from catalog.features.services.values import Node, Service
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
-from catalog.values import commands as c
+from catalog.store.transactions import Batch, Transaction
+from catalog.store.write import encode
 from quorum.core.messages import Entries
+from tests.catalog.stores import Registry
 
 NOON = 1_800_000_000_000
 
 
 @pytest.fixture(autouse=True)
 def _cluster(registry, write):
-    alive = c.Batch([c.RegisterNode(Node("n1", "10.0.0.1")), c.SetNodeHealth("n1", Status.PASSING)])
+    alive = Batch([RegisterNode(Node("n1", "10.0.0.1")), SetNodeHealth("n1", Status.PASSING)])
     write(registry, alive, RecordLeader("s1", NOON, ("s1", "s2"), ()))
 
 
 def told(registry, kind):
-    return [(one.text, one.cause, one.origin) for one in registry.tables.timeline.events[kind]]
+    return [(one.text, one.cause, one.origin) for one in registry[TIMELINE].events[kind]]
 
 
 def test_a_deregistration_names_the_failed_check(registry, write):
@@ -41,11 +45,11 @@ def test_a_deregistration_names_the_failed_check(registry, write):
     check = HttpCheck("http://x/", id="up", failures_before_critical=3, status=Status.PASSING)
     write(
         registry,
-        c.RegisterService("n1", Service("payments", "payments-3", checks=[check])),
-        c.SetCheck("n1", "up", Status.PASSING, "200 OK"),
-        c.Transaction([c.DeregisterService("n1", "payments-3"), c.PutKey("k", b"", cas=9)]),
-        c.SetCheck("n1", "up", Status.CRITICAL, "connection refused"),
-        c.DeregisterService("n1", "payments-3"),
+        RegisterService("n1", Service("payments", "payments-3", checks=[check])),
+        SetCheck("n1", "up", Status.PASSING, "200 OK"),
+        Transaction([DeregisterService("n1", "payments-3"), PutKey("k", b"", cas=9)]),
+        SetCheck("n1", "up", Status.CRITICAL, "connection refused"),
+        DeregisterService("n1", "payments-3"),
     )
 
     cause = "HTTP check failed 3 times: connection refused"
@@ -58,22 +62,22 @@ def test_a_deregistration_names_the_failed_check(registry, write):
 
 def test_a_failed_node_explains_its_services_and_locks(registry, write):
     """A lock is held since its acquisition, also if its holder writes it again."""
-    write(registry, c.RegisterService("n1", Service("web")), c.CreateSession(Session("a", "n1")))
-    write(registry, c.Acquire("job", b"1", "a"), stamp=10)
-    write(registry, c.Acquire("job", b"2", "a"), stamp=20)
-    assert NOON + 10 == registry.tables.timeline.acquired["job"].time_ms
+    write(registry, RegisterService("n1", Service("web")), CreateSession(Session("a", "n1")))
+    write(registry, Acquire("job", b"1", "a"), stamp=10)
+    write(registry, Acquire("job", b"2", "a"), stamp=20)
+    assert NOON + 10 == registry[TIMELINE].acquired["job"].time_ms
 
-    write(registry, c.SetNodeHealth("n1", Status.CRITICAL))
+    write(registry, SetNodeHealth("n1", Status.CRITICAL))
 
     assert ("web is critical", "node n1 failed", "leader s1") in told(registry, HistoryKind.SERVICE)
     assert ("lock job released", "its session ended", "n1") in told(registry, HistoryKind.LOCK)
-    assert not registry.tables.timeline.acquired
+    assert not registry[TIMELINE].acquired
 
 
 def test_a_new_leader_dates_the_events_of_its_term(registry):
     """Stamps stood still for an hour, and a registration came before the leader's record."""
     later = NOON + 3_600_000
-    register = encode(c.RegisterService("n1", Service("web")))
+    register = encode(RegisterService("n1", Service("web")))
     record = encode(RecordLeader("s2", later, ("s2",), ("s3",)))
     registry.apply(Entries(3, (2, 2), (5, 7), bytes(2), (register, record)))
 
@@ -84,7 +88,7 @@ def test_a_new_leader_dates_the_events_of_its_term(registry):
         (later - 2, "web registered"),
         (NOON, "s1 was elected leader of term 1"),
         (NOON, "n1 joined as a client"),
-    ] == [(one.time_ms, one.text) for one in registry.tables.timeline.latest()]
+    ] == [(one.time_ms, one.text) for one in registry[TIMELINE].latest()]
 
 
 def test_problems_and_restarts_of_agents_are_recorded_once(registry, write):
@@ -108,21 +112,21 @@ def test_rewinding_gives_the_instances_of_each_earlier_time(registry, write, mon
         service = Service(random.choice("xy"), name, port=random.randrange(2), checks=[TtlCheck(9)])
         return random.choice(
             [
-                c.RegisterService("n1", service),
-                c.DeregisterService("n1", name),
-                c.SetCheck("n1", f"service:{name}", status),
-                c.DeregisterCheck("n1", f"service:{name}"),
-                c.SetNodeHealth("n1", status),
-                c.RegisterNode(Node("n1", name)),
+                RegisterService("n1", service),
+                DeregisterService("n1", name),
+                SetCheck("n1", f"service:{name}", status),
+                DeregisterCheck("n1", f"service:{name}"),
+                SetNodeHealth("n1", status),
+                RegisterNode(Node("n1", name)),
             ]
         )
 
     for stamp in range(1, 150):
-        write(registry, c.Batch([operation(), operation()]), stamp=stamp)
+        write(registry, Batch([operation(), operation()]), stamp=stamp)
         past[NOON + stamp] = set(map(PastInstance.of, registry.node("n1").instances))
     restarted = Registry()
     restarted.restore(registry.to_bytes())
-    history = restarted.tables.timeline
+    history = restarted[TIMELINE]
 
     assert 50 == len(history.events[HistoryKind.SERVICE])
     assert history.events[HistoryKind.RAFT]
@@ -131,11 +135,11 @@ def test_rewinding_gives_the_instances_of_each_earlier_time(registry, write, mon
         assert past[time_ms] == set(history.rewind(restarted.node("n1").instances, time_ms))
 
 
-def test_only_a_restart_resolves_a_crash():
+def test_only_a_restart_resolves_a_crash(registry, write):
     """A routine report may arrive after the report of the crash."""
-    timeline, crash = Timeline(), Problem("crash", Status.CRITICAL, "s3 had to stop")
-    timeline.record(RecordAgent("s3", 1, (crash,)))
-    timeline.record(RecordAgent("s3", 1, ()))
+    timeline, crash = registry[TIMELINE], Problem("crash", Status.CRITICAL, "s3 had to stop")
+    write(registry, RecordAgent("s3", 1, (crash,)))
+    write(registry, RecordAgent("s3", 1, ()))
     assert (crash,) == timeline.agents["s3"].problems
-    timeline.record(RecordAgent("s3", 2, ()))
+    write(registry, RecordAgent("s3", 2, ()))
     assert "resolved: s3 had to stop" == next(timeline.latest()).text

@@ -6,29 +6,40 @@ from collections.abc import Callable
 
 import pytest
 
+from catalog.features.kv.commands import (
+    LOCK_DELAYED,
+    LOCKED,
+    NOT_HOLDER,
+    Acquire,
+    DeleteKey,
+    PutKey,
+    Release,
+)
 from catalog.features.kv.values import FencingToken
 from catalog.features.queries.requests import GetQuery
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status
-from catalog.features.services.values import CheckState, Node
-from catalog.features.sessions.values import Behaviour, Session
-from catalog.state.registry import Registry
-from catalog.values.commands import (
-    Acquire,
-    CreateSession,
-    DeleteKey,
+from catalog.features.services.commands import (
+    UNKNOWN_CHECK,
+    UNKNOWN_NODE,
     DeregisterCheck,
     DeregisterNode,
-    DestroySession,
-    PutKey,
     RegisterCheck,
     RegisterNode,
-    Release,
     SetCheck,
     SetNodeHealth,
-    SetQuery,
 )
-from catalog.values.results import Applied, Refusal
+from catalog.features.services.values import CheckState, Node
+from catalog.features.sessions.table import (
+    CHECK_CRITICAL,
+    UNKNOWN_SESSION,
+    CreateSession,
+    DestroySession,
+)
+from catalog.features.sessions.values import Behaviour, Session
+from catalog.store.command import Applied, Refusal
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 
@@ -61,7 +72,7 @@ def refusal(write: Write, registry: Registry, command: object, stamp: int = 1000
 
 def test_a_lock_has_one_holder(held: Registry, write: Write) -> None:
     """Another session is refused; the holder may write again, and keeps its token."""
-    assert Refusal.LOCKED is refusal(write, held, Acquire("lock", b"b", "b"))
+    assert LOCKED == refusal(write, held, Acquire("lock", b"b", "b"))
 
     (again,) = write(held, Acquire("lock", b"a2", "a"))
     (entry,) = again.values
@@ -71,7 +82,7 @@ def test_a_lock_has_one_holder(held: Registry, write: Write) -> None:
 
 def test_a_released_lock_is_free_at_once(held: Registry, write: Write) -> None:
     """There is no lock-delay after a release. The next holder's token is higher."""
-    assert Refusal.NOT_HOLDER is refusal(write, held, Release("lock", b"", "b"))
+    assert NOT_HOLDER == refusal(write, held, Release("lock", b"", "b"))
     assert refusal(write, held, Release("lock", b"done", "a")) is None
     assert (b"done", "") == (held.get("lock").value, held.get("lock").session)
 
@@ -83,7 +94,7 @@ def test_an_unknown_session_holds_nothing(held: Registry, write: Write) -> None:
     """Consul's words for it are in the refusal."""
     (answer,) = write(held, Acquire("other", b"", "gone"))
 
-    assert Refusal.UNKNOWN_SESSION is answer.refusal
+    assert UNKNOWN_SESSION == answer.refusal
     assert answer.detail.startswith("invalid session")
 
 
@@ -99,7 +110,7 @@ def test_a_lock_cannot_be_acquired_during_its_delay(held: Registry, write: Write
     write(held, DestroySession("a"), stamp=2000)
     assert held.get("lock").session == ""
 
-    assert Refusal.LOCK_DELAYED is refusal(write, held, Acquire("lock", b"", "b"), 16_999)
+    assert LOCK_DELAYED == refusal(write, held, Acquire("lock", b"", "b"), 16_999)
     assert refusal(write, held, Acquire("lock", b"", "b"), 17_000) is None
 
 
@@ -110,7 +121,7 @@ def test_the_delay_survives_a_snapshot(held: Registry, write: Write) -> None:
     copy.restore(held.to_bytes())
 
     for registry in (held, copy):
-        assert Refusal.LOCK_DELAYED is refusal(write, registry, Acquire("lock", b"", "b"), 16_999)
+        assert LOCK_DELAYED == refusal(write, registry, Acquire("lock", b"", "b"), 16_999)
         assert refusal(write, registry, Acquire("lock", b"", "b"), 17_000) is None
     assert held.to_bytes() == copy.to_bytes()
 
@@ -128,7 +139,7 @@ def test_a_session_may_take_its_keys_along(held: Registry, write: Write) -> None
     write(held, Acquire("mine", b"", "d"), DestroySession("d"), stamp=2000)
     assert held.get("mine") is None
 
-    assert Refusal.LOCK_DELAYED is refusal(write, held, Acquire("mine", b"", "a"), 2999)
+    assert LOCK_DELAYED == refusal(write, held, Acquire("mine", b"", "a"), 2999)
     (answer,) = write(held, Acquire("mine", b"", "a"), stamp=3000)
     assert FencingToken("mine", 2, "a") == answer.values[0].token
 
@@ -162,9 +173,9 @@ def test_a_session_needs_its_node_and_its_checks(held: Registry, write: Write) -
     """They must exist and not be critical, and the session's ID must be new."""
     write(held, RegisterCheck("n1", CheckState("bad", Status.CRITICAL)))
     for session, expected in (
-        (Session("x", "n9"), Refusal.UNKNOWN_NODE),
-        (Session("x", "n1", service_checks=["none"]), Refusal.UNKNOWN_CHECK),
-        (Session("x", "n1", node_checks=["bad"]), Refusal.CHECK_CRITICAL),
+        (Session("x", "n9"), UNKNOWN_NODE),
+        (Session("x", "n1", service_checks=["none"]), UNKNOWN_CHECK),
+        (Session("x", "n1", node_checks=["bad"]), CHECK_CRITICAL),
         (Session("a", "n1"), Refusal.ID_TAKEN),
     ):
         assert expected is refusal(write, held, CreateSession(session))

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.kv.table import TOMBSTONE_MS, TOMBSTONES_MAX, KeyTable
 from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.store.command import Refusal
 from catalog.store.snapshot import Tombstone
-from catalog.values.commands import DeleteKey, PutKey
-from catalog.values.results import Refusal
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_cas_compares_the_modify_index(table: KeyTable, key: str, cas: int, done
         assert [key] == touched(table, 3)
     else:
         assert outcome is not None
-        assert Refusal.CONFLICT is outcome[0]
+        assert Refusal.CONFLICT == outcome[0]
         assert before == table.image()
 
 
@@ -65,7 +65,7 @@ def test_cas_guards_a_deletion(table: KeyTable) -> None:
     """A deletion with another index is refused; of a key that is gone it is done already."""
     outcome = table.delete(DeleteKey("a", cas=9))
     assert outcome is not None
-    assert Refusal.CONFLICT is outcome[0]
+    assert Refusal.CONFLICT == outcome[0]
     assert table.delete(DeleteKey("a", cas=1)) is None
     assert touched(table, 4) == ["a"]
     assert table.delete(DeleteKey("a", cas=1)) is None

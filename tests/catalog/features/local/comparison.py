@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from catalog.features.local import difference as anti_entropy
 from catalog.features.local.registrations import LocalState
 from catalog.features.services.values import NodeView
-from catalog.values.commands import Operation
+from catalog.store.command import Command
 
 __all__ = ["difference"]
 
 
 def difference(
     local: LocalState, view: NodeView | None, *, outputs: bool = True
-) -> tuple[Operation, ...]:
+) -> tuple[Command[Any], ...]:
     """Return the commands that make the catalog's view agree with the agent."""
     stored = anti_entropy.stored_of(view, local.node.role)
     keys = {*local.registrations, *(stored or ())}

@@ -25,14 +25,13 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
 )
 from catalog.features.services.checks import HttpCheck, Status, TcpCheck, TtlCheck
+from catalog.features.services.commands import DeregisterNode, DeregisterService, RegisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import Node, Service
 from catalog.limits import META_VALUE_CHARS_MAX
-from catalog.requests.writes import Write
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
 from catalog.store.query import Reply
-from catalog.values.commands import DeregisterNode, DeregisterService, RegisterService
+from catalog.store.write import Write, encode
+from tests.catalog.stores import Registry
 
 NODE = Node("n", "10.0.0.1")
 

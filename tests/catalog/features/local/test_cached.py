@@ -9,9 +9,9 @@ import trio
 
 from catalog.errors import NoServers
 from catalog.features.local.cached import IDLE_SECONDS, LookupCache
+from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup
 from catalog.features.services.values import Node, Service, View
-from catalog.values.commands import RegisterNode, RegisterService
 from tests.catalog.replicas import LocalReplica
 
 WEB = Service("web", tags=["a"])

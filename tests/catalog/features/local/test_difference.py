@@ -11,17 +11,17 @@ from catalog.features.local.difference import difference as compare
 from catalog.features.local.difference import stored_after
 from catalog.features.local.registrations import LocalState
 from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.values import CheckState, Node, Service
-from catalog.state.registry import Registry
-from catalog.values.commands import (
+from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterService,
     RegisterCheck,
     RegisterService,
     SetCheck,
 )
-from catalog.values.results import Applied
+from catalog.features.services.values import CheckState, Node, Service
+from catalog.store.command import Applied
 from tests.catalog.features.local.comparison import difference
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 WEB = Service("web", checks=[TtlCheck(10, id="c")])

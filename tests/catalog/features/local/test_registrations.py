@@ -13,22 +13,21 @@ from catalog.cluster.requests import Role
 from catalog.errors import NotRegistered
 from catalog.features.local.registrations import LocalState
 from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.reconcile import ALIVE
-from catalog.features.services.values import Node, Service
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
-from catalog.values.commands import (
-    Batch,
+from catalog.features.services.commands import (
     DeregisterService,
     RegisterNode,
     RegisterService,
     SetCheck,
     SetNodeHealth,
-    batches,
 )
-from catalog.values.results import Applied
+from catalog.features.services.reconcile import ALIVE
+from catalog.features.services.values import Node, Service
+from catalog.store.command import Applied
+from catalog.store.transactions import Batch, batches
+from catalog.store.write import encode
 from quorum.core.messages import Entries
 from tests.catalog.features.local.comparison import difference
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 NODE = Node("n1", "10.0.0.1")

@@ -7,23 +7,17 @@ from typing import Any
 
 import pytest
 
+from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, Queries, RunQuery
+from catalog.features.queries.table import DeleteQuery, SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService, Template
 from catalog.features.services.checks import Status
+from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import Lookup
 from catalog.features.services.values import CheckState, Node, Service
-from catalog.state.registry import Registry
-from catalog.values.commands import (
-    DeleteQuery,
-    Operation,
-    RegisterCheck,
-    RegisterNode,
-    RegisterService,
-    SetCoordinates,
-    SetQuery,
-)
-from catalog.values.results import Applied, Refusal
+from catalog.store.command import Applied, Command, Refusal
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 
@@ -37,7 +31,7 @@ def query(name: str, id: str = "", template: Template | None = None, **service) 
 @pytest.fixture
 def full(registry: Registry, write: Write) -> Registry:
     """Three instances of "web": blue that passes, green that warns, and one that is critical."""
-    found: list[Operation] = []
+    found: list[Command[Any]] = []
     for number, (tag, status) in enumerate(
         (("blue", Status.PASSING), ("green", Status.WARNING), ("red", Status.CRITICAL))
     ):
@@ -103,7 +97,7 @@ def test_a_query_runs_without_being_stored(full: Registry) -> None:
     found, index, topics = full.find(RunQuery(QueryService("web", tags=["green"], near="n0")))
 
     assert ["n1"] == [one.node.name for one in found]
-    assert (full.find(Lookup("web"))[1], (("service", "web"),)) == (index, topics)
+    assert (full.find(Lookup("web"))[1], (("services", "service", "web"),)) == (index, topics)
 
 
 def test_a_query_is_explained_as_it_was_written(full: Registry, write: Write) -> None:
@@ -119,7 +113,7 @@ def test_a_name_belongs_to_one_query(full: Registry, write: Write) -> None:
     """Another one is refused; a query may change its name, and free it."""
     write(full, query("q"))
     (answer,) = write(full, query("q", id="other"))
-    assert Refusal.ID_TAKEN is answer.refusal
+    assert Refusal.ID_TAKEN == answer.refusal
 
     write(full, query("r", id="id-q"))
     assert write(full, query("q", id="other"))[0].ok

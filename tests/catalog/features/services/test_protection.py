@@ -7,11 +7,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from catalog.cluster.requests import MemberHealth
+from catalog.features.services.commands import RegisterService
 from catalog.features.services.protection import KEPT, Guard
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
 from catalog.features.services.values import Node, Service
-from catalog.state.registry import Registry
-from catalog.values.commands import RegisterService, batches
+from catalog.store.transactions import batches
+from tests.catalog.stores import Registry
 
 NAMES = [f"n{number}" for number in range(10)]
 
@@ -34,7 +35,8 @@ class Cluster:
         self.now += seconds
         members = {name: MemberView(Node(name, "h"), one) for name, one in self.health.items()}
         nodes = {view.node.name: view for view in self.registry.nodes()}
-        operations = reconcile(self.registry, members, leader="leader")
+        nodes = {view.node.name: view for view in self.registry.nodes()}
+        operations = reconcile(nodes, members, leader="leader")
         admitted = self.guard.admit(operations, nodes, members, now=self.now)
         self.write(self.registry, *batches(admitted))
         return len(admitted)

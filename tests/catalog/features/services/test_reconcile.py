@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 from attrs import evolve
@@ -11,21 +12,20 @@ from hypothesis import strategies as st
 
 from catalog.cluster.requests import MemberHealth, Role
 from catalog.features.services.checks import Status
-from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
-from catalog.features.services.values import Node, Service
-from catalog.rpc.codec import encode
-from catalog.state.registry import Registry
-from catalog.values.commands import (
+from catalog.features.services.commands import (
     DeregisterNode,
     DeregisterService,
-    Operation,
     RegisterNode,
     RegisterService,
     SetNodeHealth,
-    batches,
 )
-from catalog.values.results import Applied
+from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
+from catalog.features.services.values import Node, NodeView, Service
+from catalog.store.command import Applied, Command
+from catalog.store.transactions import batches
+from catalog.store.write import encode
 from quorum.core.messages import Entries
+from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
 LEADER = MemberView(Node("leader", "10.0.0.1"))
@@ -41,9 +41,14 @@ def settled(registry: Registry, write: Write) -> Registry:
     return registry
 
 
-def do(registry: Registry, *members: MemberView) -> tuple[Operation, ...]:
+def nodes_of(registry: Registry) -> dict[str, NodeView]:
+    """Return the nodes of a registry by name."""
+    return {view.node.name: view for view in registry.nodes()}
+
+
+def do(registry: Registry, *members: MemberView) -> tuple[Command[Any], ...]:
     """Reconcile these members."""
-    return reconcile(registry, {one.node.name: one for one in members}, leader="leader")
+    return reconcile(nodes_of(registry), {one.node.name: one for one in members}, leader="leader")
 
 
 def with_health(health: MemberHealth, member: MemberView = MEMBER) -> MemberView:
@@ -165,11 +170,11 @@ def test_reconciling_is_done_in_one_pass(views: list[dict[str, tuple[str, Member
             for name, (address, health) in view.items()
         }
         known = {node.node.name for node in registry.nodes()}
-        for command in batches(reconcile(registry, members, leader="leader")):
+        for command in batches(reconcile(nodes_of(registry), members, leader="leader")):
             first = registry.applied + 1
             (answer,) = registry.apply(Entries(first, (1,), (0,), b"\0", (encode(command),)))
             assert answer.ok
-        assert reconcile(registry, members, leader="leader") == ()
+        assert reconcile(nodes_of(registry), members, leader="leader") == ()
         for name, member in members.items():
             found = registry.node(name)
             if name == "leader" or member.health.alive:

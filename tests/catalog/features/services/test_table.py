@@ -3,20 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from catalog.values.results import Reason
 
 from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.table import ServiceTable
-from catalog.features.services.values import (
-    Change,
-    ChangeKind,
-    CheckState,
-    Instance,
-    Node,
-    NodeView,
-    Service,
-    View,
-)
-from catalog.values.commands import (
+from catalog.features.services.commands import (
+    CHECK_TAKEN,
+    UNKNOWN_CHECK,
+    UNKNOWN_NODE,
+    UNKNOWN_SERVICE,
     DeregisterCheck,
     DeregisterNode,
     DeregisterService,
@@ -24,7 +18,18 @@ from catalog.values.commands import (
     RegisterNode,
     RegisterService,
 )
-from catalog.values.results import Reason, Refusal
+from catalog.features.services.table import ServiceTable
+from catalog.features.services.values import (
+    Change,
+    CheckState,
+    Instance,
+    Node,
+    NodeView,
+    Service,
+    View,
+)
+from catalog.store.changes import ChangeKind
+from catalog.store.command import Refusal
 
 N1, N2 = Node("n1", "10.0.0.1"), Node("n2", "10.0.0.2")
 WEB = Service("web", "w", checks=[TtlCheck(5, id="c")])
@@ -82,7 +87,7 @@ def test_a_service_needs_its_node() -> None:
         table.set_node_health("n1", FINE.status, "", 1),
     ):
         assert reason is not None
-        assert Refusal.UNKNOWN_NODE is reason[0]
+        assert UNKNOWN_NODE == reason[0]
     assert table.commit(1) is None
 
 
@@ -91,7 +96,7 @@ def test_a_check_must_be_known(table: ServiceTable) -> None:
     reason = table.set_check("n1", "x", Status.PASSING, "", 4)
 
     assert reason is not None
-    assert Refusal.UNKNOWN_CHECK is reason[0]
+    assert UNKNOWN_CHECK == reason[0]
 
 
 def test_a_check_id_belongs_to_one_service(table: ServiceTable) -> None:
@@ -99,7 +104,7 @@ def test_a_check_id_belongs_to_one_service(table: ServiceTable) -> None:
     reason = table.register_service(RegisterService("n1", DB), 4)
 
     assert reason is not None
-    assert Refusal.CHECK_TAKEN is reason[0]
+    assert CHECK_TAKEN == reason[0]
     assert table.view("db").instances == ()
     assert table.register_service(RegisterService("n2", DB), 5) is None
 
@@ -287,9 +292,9 @@ def test_a_check_of_the_node_reaches_every_instance(table: ServiceTable) -> None
 def test_a_check_needs_its_service_and_an_id_of_its_own(table: ServiceTable) -> None:
     """A check of an unknown service, or with an ID in use, is refused."""
     for command, refusal in (
-        (RegisterCheck("n1", CheckState("x", Status.PASSING), "gone"), Refusal.UNKNOWN_SERVICE),
-        (RegisterCheck("n1", CheckState("c", Status.PASSING)), Refusal.CHECK_TAKEN),
-        (RegisterCheck("n9", CheckState("x", Status.PASSING)), Refusal.UNKNOWN_NODE),
+        (RegisterCheck("n1", CheckState("x", Status.PASSING), "gone"), UNKNOWN_SERVICE),
+        (RegisterCheck("n1", CheckState("c", Status.PASSING)), CHECK_TAKEN),
+        (RegisterCheck("n9", CheckState("x", Status.PASSING)), UNKNOWN_NODE),
         (RegisterCheck("n1", CheckState("c", Status.PASSING), "w", cas=9), Refusal.CONFLICT),
     ):
         assert refusal is refused(table.register_check(command, 4))
@@ -348,7 +353,7 @@ def test_a_comparison_that_fails_changes_nothing(table: ServiceTable) -> None:
         table.deregister_service(DeregisterService("n1", "w", cas=9)),
         table.deregister_check(DeregisterCheck("n1", "c", cas=9), 4),
     ):
-        assert Refusal.CONFLICT is refused(reason)
+        assert Refusal.CONFLICT == refused(reason)
 
     assert table.commit(4) is None
     assert before == table.image()

@@ -7,34 +7,35 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from catalog.features.services.commands import RegisterNode
 from catalog.features.services.values import Node
 from catalog.features.sessions.expiry import Expiry
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.state.watch import WatchedRegistry
-from catalog.values.commands import CreateSession, RegisterNode
+from tests.catalog.stores import Registry
 
 
 @pytest.fixture
-def registry() -> WatchedRegistry:
+def registry() -> Registry:
     """An empty registry that wakes its readers."""
-    return WatchedRegistry()
+    return Registry()
 
 
 @pytest.fixture
 def replica(registry, write) -> SimpleNamespace:
     """The replica of a server that leads all the time."""
 
-    async def propose(payload):
+    async def propose(command):
         await trio.lowlevel.checkpoint()
-        return write(registry, payload)[0]
+        return write(registry, command)[0]
 
     async def wait_role_change(_seen=None):
         await trio.sleep_forever()
 
-    server = SimpleNamespace(
-        is_leader=True, term=1, propose=propose, wait_role_change=wait_role_change
+    server = SimpleNamespace(is_leader=True, term=1, wait_role_change=wait_role_change)
+    return SimpleNamespace(
+        server=server, store=registry, propose=propose, barrier=trio.lowlevel.checkpoint
     )
-    return SimpleNamespace(server=server, registry=registry, barrier=trio.lowlevel.checkpoint)
 
 
 async def test_sessions_that_come_one_right_after_the_other_all_expire(

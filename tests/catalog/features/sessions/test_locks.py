@@ -13,21 +13,15 @@ from attrs import evolve
 from catalog.cluster.requests import AgentInfo, Info, Role
 from catalog.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
+from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
+from catalog.features.services.commands import RegisterCheck, RegisterNode, SetNodeHealth
 from catalog.features.services.values import CheckState, Node
-from catalog.features.sessions.requests import RenewSession
-from catalog.requests.writes import Write
-from catalog.state.registry import Registry
+from catalog.features.sessions.table import DestroySession, RenewSession
 from catalog.store.query import Read, Reply
-from catalog.values.commands import (
-    Batch,
-    DeleteKey,
-    DestroySession,
-    PutKey,
-    RegisterCheck,
-    RegisterNode,
-    SetNodeHealth,
-)
+from catalog.store.transactions import Batch
+from catalog.store.write import Write
+from tests.catalog.stores import Registry
 
 JOIN = Batch((RegisterNode(Node("n", "10.0.0.1")), SetNodeHealth("n", Status.PASSING, "")))
 

@@ -18,13 +18,14 @@ import catalog.interfaces.dns.server
 from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.commands import RegisterNode
 from catalog.features.services.values import Node, Service, Weights
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.dns.settings import DnsSettings
-from catalog.requests.writes import Write
-from catalog.values.commands import RegisterNode, SetQuery
+from catalog.store.write import Write
 from quorum import Config
 
 

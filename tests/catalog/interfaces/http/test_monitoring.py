@@ -8,11 +8,14 @@ import pytest
 import trio
 
 from catalog import Service, Status, TtlCheck
+from catalog.features.kv.commands import Acquire
+from catalog.features.services.commands import SetCheck
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.monitoring import screen
-from catalog.requests.writes import Write
-from catalog.values.commands import Acquire, Batch, CreateSession, SetCheck
+from catalog.store.transactions import Batch
+from catalog.store.write import Write
 
 
 @pytest.fixture

@@ -10,10 +10,11 @@ from attrs import define, field
 
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
+from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.requests.writes import Write
-from catalog.values.commands import CreateSession, SetQuery
+from catalog.store.write import Write
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site

@@ -8,12 +8,13 @@ equal, and keeps only one copy of the tags, metadata and checks that many instan
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable, Mapping
 from typing import Any, Final
 
 from attrs import Factory, define
 
-from catalog.features.services.values import CheckState, Instance, Service
+from catalog.features.services.records import InstanceRow, NodeRecord
+from catalog.features.services.values import CheckState, Instance, NodeView, Service
 from catalog.unchecked import replaced
 
 SHARED_MAX: Final = 65_536
@@ -24,20 +25,25 @@ SHARED_MAX: Final = 65_536
 class Sharing:
     """Replaces decoded values by equal ones that are in memory already."""
 
-    present: Callable[[str, str], Instance | None] = lambda _node, _service_id: None
-    """Returns an instance of the old state."""
+    _present: Mapping[str, NodeRecord]
+    """The nodes of the old state."""
     _values: dict[Hashable, Any] = Factory(dict)
 
-    def instance(
-        self, node: str, service: Service, checks: tuple[CheckState, ...]
-    ) -> tuple[Service, tuple[CheckState, ...]]:
-        """Return the service and the checks of an instance."""
+    def instance(self, view: NodeView, row: InstanceRow) -> Instance:
+        """Return the instance for a row of a snapshot."""
         if len(self._values) >= SHARED_MAX:
             self._values.clear()
-        old = self.present(node, service.id)
-        return (
+        service, checks = row.service, row.checks
+        record = self._present.get(view.node.name)
+        old = record.instances.get(service.id) if record else None
+        return Instance(
+            view.node,
             old.service if old and _equal((old.service,), (service,)) else self._service(service),
+            view.health,
             old.checks if old and _equal(old.checks, checks) else tuple(map(self._check, checks)),
+            self.value(row.create_index),
+            self.value(row.modify_index),
+            view.checks,
         )
 
     def value(self, value: Hashable) -> Any:

@@ -1,0 +1,176 @@
+"""Commands, which change the store, and their results.
+
+Each command is one log entry, or a part of one (see `catalog.store.transactions`). Every replica
+applies it, and gets the same result. A command that cannot be carried out raises `Refuse`; the
+store then undoes its changes, and the result says why.
+
+Many commands have a field `cas` (compare and set): the modify index that the row must have, 0 if it
+must not exist, or `None` to skip the comparison. See `check_cas`.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Sequence
+from types import NoneType
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, get_args, get_origin
+
+from attrs import frozen
+
+from catalog.errors import Refused
+from catalog.rpc.needs import WRITE, Caller, Need
+from catalog.unchecked import replaced
+
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Command(Generic[T_co]):
+    """The base class of commands: frozen attrs classes with an `apply` method.
+
+    `T_co` is the type of the result. The name of the class identifies the command in the log; a
+    class that is renamed keeps its old tag, such as "put-key", in the class attribute `KIND`.
+    A field with its default value is not encoded, so a default must never change.
+    """
+
+    __slots__ = ()
+
+    RESULT: ClassVar[Any] = Any
+    """The type of the result, for decoding."""
+    since: ClassVar[int] = 1
+    """The version of its feature that added the command. If a later version adds a field, make
+    this a property that returns that version when the field is used."""
+    reads_only: ClassVar[bool] = False
+    """True if the command changes nothing. Outside a transaction that does, it needs no entry."""
+    internal: ClassVar[bool] = False
+    """True if only the servers' own code may propose the command; no client can send it."""
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        for base in vars(cls).get("__orig_bases__", ()):
+            if get_origin(base) is Command:
+                (result,) = get_args(base)
+                cls.RESULT = Any if result is NoneType else result
+
+    def apply(self, db: Store) -> T_co:
+        """Change the tables and return the result, or raise `Refuse`.
+
+        Every replica runs this, so it may depend on nothing but the command's fields and `db`.
+        """
+        raise NotImplementedError
+
+    def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
+        """Return the permissions that the sender needs; by default, to write the whole feature."""
+        return (Need("feature", WRITE),)
+
+    def needs_after(self, db: Store, earlier: Sequence[Command[Any]]) -> Iterable[Need]:  # noqa: ARG002
+        """Return the permissions for this part of a batch or transaction, after earlier parts."""
+        return self.needs(db)
+
+    def result_bytes(self, result: Any) -> int:  # noqa: ARG002
+        """Return the size of a result that can be large; see `RESULT_BYTES_MAX`."""
+        return 0
+
+
+class Refusal(enum.StrEnum):
+    """The codes of refusals that concern no single feature. Features have further codes."""
+
+    REFUSED = "refused"
+    """The command gave no other code."""
+    CONFLICT = "conflict"
+    """The modify index differs from the expected one, or an expectation of a transaction failed."""
+    ID_TAKEN = "id or name taken"
+    """Another row has this ID or name."""
+    DENIED = "permission denied"
+    """The caller's token lacks a permission for this part of a command."""
+    TOO_LARGE = "too large"
+    """A transaction would return more than one response can hold."""
+    TOO_NEW = "too new"
+    """The command belongs to a version of its feature that not all servers support yet."""
+    MALFORMED = "malformed"
+    """A snapshot cannot be restored."""
+    FAILED = "failed"
+    """The command raised an exception other than `Refuse`; it was undone."""
+
+
+def refusal_code(text: str) -> str:
+    """Return the member of `Refusal` with this text, or else the plain text."""
+    try:
+        return Refusal(text)
+    except ValueError:
+        return str(text)
+
+
+class Refuse(Exception):
+    """Raised by a command that cannot be carried out. The store undoes all its changes.
+
+    Args:
+        detail: the reason and what to do, for people. The sender gets it as `Refused`.
+        code: the reason for programs, which they find in `Applied.refusal`.
+
+    """
+
+    def __init__(self, detail: str, code: str = Refusal.REFUSED) -> None:
+        super().__init__(detail)
+        self.detail, self.code = str(detail), refusal_code(code)
+
+
+def check_cas(cas: int | None, old: Any, what: str, *names: str) -> None:
+    """Raise `Refuse` if the row `old` (`None`: absent) has another index than `cas` expects.
+
+    `what` describes the row, with a `%r` for each of the names.
+    """
+    if cas is None:
+        return
+    found = 0 if old is None else old.modify_index
+    if cas == found and (cas or old is None):  # built-in rows have the index 0
+        return
+    is_at = "does not exist" if old is None else f"is at index {found}"
+    raise Refuse(
+        f"{what % names} {is_at}, and {cas} was expected; nothing changed: read it again and "
+        f"decide then",
+        Refusal.CONFLICT,
+    )
+
+
+@frozen
+class Applied:
+    """The outcome of a command."""
+
+    index: int
+    """The log index of the command. Reads at this index or later see its effect."""
+    refusal: str | None = None
+    """The code of the refusal, such as "conflict"; `None` if the command was carried out."""
+    detail: str = ""
+    """An explanation of the refusal for people, with advice."""
+    parts: tuple[Applied, ...] = ()
+    """One outcome for each command of a batch or step of a transaction. `refusal` is then the first
+    one of them. A batch has carried out the others, a transaction has changed nothing."""
+    value: Any = None
+    """What the command's `apply` returned."""
+
+    @property
+    def ok(self) -> bool:
+        """True if the command was carried out, or needed no change."""
+        return self.refusal is None
+
+    @property
+    def values(self) -> tuple[Any, ...]:
+        """The rows that the command returned, whether these are none, one or several."""
+        if self.value is None:
+            return ()
+        return self.value if isinstance(self.value, tuple) else (self.value,)
+
+    def result(self) -> Any:
+        """Return the value, or the values of all parts; raise `Refused` if there is a refusal."""
+        if self.refusal is not None:
+            raise Refused(self)
+        return tuple(part.value for part in self.parts) if self.parts else self.value
+
+    def visible_to(self, caller: Caller) -> Applied:
+        """See `Caller.visible`."""
+        if self.value is None and not self.parts:
+            return self
+        return replaced(self, value=caller.visible(self.value), parts=caller.visible(self.parts))

@@ -1,0 +1,259 @@
+"""What the store asks of each table, and the parts from which tables are built.
+
+Most features use `Table`, whose content is `Rows`. A feature that needs another layout in memory,
+such as the sorted keys, derives its own class from `Content` and declares it with `BaseTable`.
+
+A command changes a table at once, because its later steps must see the change. The table notes each
+change in the store's undo log. At the end of the log entry, the store calls `commit` for the tables
+that changed; if the command is refused, it calls `undo` for each change, the newest first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
+
+from attrs import Factory, define
+
+from catalog.store.changes import RowChange
+from catalog.unchecked import replaced
+
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+Row = TypeVar("Row")
+K = TypeVar("K", bound=Hashable)
+C = TypeVar("C", bound="Content[Any]")
+F = TypeVar("F", bound=Callable[..., None])
+
+Group: TypeAlias = tuple[str, str]
+"""The name of an index and one of its values. It selects some rows of a table."""
+Topic: TypeAlias = tuple[str, str, str]
+"""The name of a table and a group of its rows, for whose changes a reader can wait."""
+Edit: TypeAlias = tuple[Any, Any, Any]
+"""A key with its row before and after one change; `None`: there is no such row."""
+
+ALL: Final[Group] = ("", "")
+"""The group of all rows."""
+KEY: Final = "key"
+"""The index that selects one row by its key."""
+PREFIX: Final = "prefix"
+"""The index that selects rows by the beginning of their keys, in tables that support it."""
+
+
+class BaseTable(Generic[Row, C]):
+    """The declaration of a table. `db[table]` is its content, which `create(db, table)` makes."""
+
+    def __init__(
+        self,
+        name: str,
+        row: type[Row],
+        key: str,
+        create: Callable[[Store, Any], C],
+        *,
+        visible: Callable[[Row], Any] | None = None,
+    ) -> None:
+        self.name = name
+        self.row = row
+        self.key = key
+        self.create = create
+        self.visible = visible
+        self.change_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
+        self.commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
+
+    def key_of(self, row: Row) -> Any:
+        """Return the key of a row."""
+        return getattr(row, self.key) if self.key else ""
+
+    def topic(self, index: str = "", value: str = "") -> Topic:
+        """Return the topic of the rows with a value in an index; by default, of all rows."""
+        return self.name, index, value
+
+    def on_change_of(self, other: BaseTable[Any, Any]) -> Callable[[F], F]:
+        """Return a decorator for a trigger that keeps this table consistent with another one.
+
+        After each command, `trigger(db, old, new)` is called for each change that the command made
+        to the other table; `None` stands for an absent row. The trigger is part of the command: it
+        can change tables and raise `Refuse`. It only runs where this table's feature is in force.
+        """
+        return lambda trigger: _added(self.change_triggers, other, trigger)
+
+    def on_commit_of(self, other: BaseTable[Any, Any]) -> Callable[[F], F]:
+        """Return a decorator for a trigger that sees the total effect of each log entry.
+
+        `trigger(db, changes)` gets one pair `(old, new)` for each row of the other table that the
+        entry changed. It can change tables, but it is too late to refuse the entry.
+        """
+        return lambda trigger: _added(self.commit_triggers, other, trigger)
+
+    def __repr__(self) -> str:
+        return f"<table {self.name!r}>"
+
+
+def _added(triggers: list[Any], table: BaseTable[Any, Any], trigger: F) -> F:
+    triggers.append((table, trigger))
+    return trigger
+
+
+class Content(Generic[Row]):
+    """The rows of one table on one server.
+
+    A table that was never changed is left out of snapshots. So an earlier release can read them
+    until a new table is used.
+    """
+
+    head_type: Any = None
+    part_type: Any = None
+    """The types of the values that `snapshot` returns."""
+
+    def __init__(self, db: Store, table: BaseTable[Row, Any]) -> None:
+        self.db = db
+        self.table = table
+        self.index = 0
+        """The index of the last entry that changed the table; the store sets it."""
+
+    def record(self, key: object, old: object, new: object) -> None:
+        """Add a change to the undo log. Call this before the change is made."""
+        self.db.record(self, key, old, new)
+
+    def depend(self, index: str = "", value: str = "") -> None:
+        """Note that the result of the running query, if any, depends on a group of rows."""
+        if (reads := self.db.reads) is not None:
+            reads[self.table.name, index, value] = self.index_of(index, value)
+
+    # Log entries.
+
+    def undo(self, key: Any, old: Any, new: Any) -> None:
+        """Take back the latest change that `record` noted."""
+        raise NotImplementedError
+
+    def commit(self, edits: Sequence[Edit]) -> Iterable[Group]:  # noqa: ARG002
+        """Update the indexes after an entry's changes; return the changed groups except `ALL`."""
+        return ()
+
+    def expire(self) -> None:
+        """Drop what is too old by `db.clock`; called after each entry, and never undone."""
+
+    # Subscriptions. A table without groups of its own only has `ALL`.
+
+    def index_of(self, index: str = "", value: str = "") -> int:  # noqa: ARG002
+        """Return the log index of a group's last change; it never decreases."""
+        return self.index
+
+    def where(self, index: str, value: str) -> tuple[Row, ...]:
+        """Return the rows of a group, sorted by key; `ValueError` for an unknown index."""
+        raise self.unknown_index(index, value)
+
+    def changes(self, index: str, value: str, after: int) -> tuple[RowChange[Row], ...] | None:
+        """Return the changes of a group after a log index, in order; `None`: they are forgotten."""
+        return () if after >= self.index_of(index, value) else None
+
+    def unknown_index(self, index: str, value: str) -> ValueError:
+        """Return the error for a group that this table cannot select."""
+        return ValueError(
+            f"table {self.table.name!r} has no index {index!r} in which to find {value!r}"
+        )
+
+    # Snapshots.
+
+    def snapshot(self) -> tuple[Any, Iterable[Any]]:
+        """Return a head with the small values, and the rows in parts; equal tables give equal ones.
+
+        The parts are read later in another thread, so they must not refer to anything that changes.
+        """
+        raise NotImplementedError
+
+    def restore_head(self, head: Any) -> None:
+        """Begin to fill this new, empty content; `db[table]` is still the old one.
+
+        This and the next two methods may run in another thread.
+        """
+        raise NotImplementedError
+
+    def restore_part(self, part: Any) -> None:
+        """Add the rows of a part."""
+        raise NotImplementedError
+
+    def restore_end(self, applied: int) -> None:
+        """Finish the content, which now has the state after the entry `applied`."""
+
+    def rebase(self, previous: Self, shift_ms: int) -> Self:
+        """Return the content that replaces `previous` when an operator restores this one.
+
+        The snapshot may come from another cluster. So all rows must count as written by the entry
+        `db.applied`, and `shift_ms` must be added to all times by the clock of the log.
+        """
+        raise NotImplementedError
+
+
+def net_changes(edits: Iterable[Edit]) -> dict[Any, tuple[Any, Any]]:
+    """Return the first and the last row of each key, in the order of their first changes."""
+    found: dict[Any, tuple[Any, Any]] = {}
+    for key, old, new in edits:
+        found[key] = (found[key][0] if key in found else old), new
+    return found
+
+
+def written(new: Row, old: Any, index: int) -> Row:
+    """Return a row as the entry at `index` writes it in place of `old`, which may be `None`."""
+    created = index if old is None else getattr(old, "create_index", index)
+    return replaced(new, create_index=created, modify_index=index)
+
+
+def rebased(row: Row, index: int) -> Row:
+    """Return a row of a snapshot as the entry at `index` restores it."""
+    created = min(getattr(row, "create_index", index), index)
+    return replaced(row, create_index=created, modify_index=index)
+
+
+def in_parts(rows: Sequence[Row], size: int) -> Iterable[tuple[Row, ...]]:
+    """Return the rows in order, with at most `size` in each part."""
+    return (tuple(rows[start : start + size]) for start in range(0, len(rows), size))
+
+
+class Groups(dict[K, set[str]]):
+    """The keys of rows by a value that they have in common."""
+
+    def of(self, group: K) -> tuple[str, ...]:
+        """Return the keys in a group, sorted."""
+        return tuple(sorted(self.get(group, ())))
+
+    def add(self, group: K, key: str) -> None:
+        """Add a key to a group."""
+        self.setdefault(group, set()).add(key)
+
+    def discard(self, group: K, key: str) -> None:
+        """Remove a key if it is in a group, and remove the group with its last key."""
+        if (keys := self.get(group)) is not None:
+            keys.discard(key)
+            if not keys:
+                del self[group]
+
+
+@define
+class Indexes(Generic[K]):
+    """The log index of the last change, by name.
+
+    All names that do not exist share one index: that of the last removal of any name. It is not
+    lower than the index of their own removal, and needs no memory for each name ever used.
+    """
+
+    extinction: int = 0
+    """Index of the last removal of any name."""
+    by_name: dict[K, int] = Factory(dict)
+
+    def of(self, name: K) -> int:
+        """Return the index of a name."""
+        return self.by_name.get(name, self.extinction)
+
+    def changed(self, name: K, index: int, *, exists: bool) -> None:
+        """Note that a name was changed or removed."""
+        if exists:
+            self.by_name[name] = index
+        else:
+            self.by_name.pop(name, None)
+            self.extinction = index
+
+    def rebase(self, index: int) -> None:
+        """Give all names the same index."""
+        self.extinction, self.by_name = index, dict.fromkeys(self.by_name, index)

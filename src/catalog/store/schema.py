@@ -1,0 +1,99 @@
+"""The tables, commands and queries of all features of a server, checked for conflicts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Final, Protocol
+
+import attrs
+
+from catalog.errors import ConfigError
+from catalog.rpc.codec import loads, tag_of
+from catalog.store.command import Command
+from catalog.store.content import BaseTable
+from catalog.store.restore import PENDING_RESTORE, AppendChunk
+from catalog.store.versions import RaiseVersions
+from catalog.store.write import COMPOUNDS, CommandFormat
+
+RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
+"""The attributes of `Command`, which a field of the same name would hide."""
+
+
+class StoredFeature(Protocol):
+    """The part of a `Feature` that concerns the store."""
+
+    @property
+    def name(self) -> str:
+        """Identifies the feature among servers."""
+
+    @property
+    def version(self) -> int:
+        """The highest version that the feature's code supports."""
+
+    @property
+    def tables(self) -> Sequence[BaseTable[Any, Any]]:
+        """Its tables; their triggers run in this order."""
+
+    @property
+    def commands(self) -> Sequence[type[Command[Any]]]:
+        """Its commands."""
+
+    @property
+    def queries(self) -> Sequence[type[Any]]:
+        """Its queries."""
+
+
+def supported_versions(features: Iterable[StoredFeature]) -> dict[str, int]:
+    """Return the versions of the features that have replicated state, by name."""
+    return {one.name: one.version for one in features if one.tables or one.commands}
+
+
+class Schema:
+    """Everything that a store knows; raises `ConfigError` if two declarations conflict."""
+
+    def __init__(self, features: Sequence[StoredFeature]) -> None:
+        self.supported = supported_versions(features)
+        self.tables: dict[str, BaseTable[Any, Any]] = {PENDING_RESTORE.name: PENDING_RESTORE}
+        self.commands: dict[str, type[Command[Any]]] = {
+            tag_of(kind): kind for kind in (RaiseVersions, AppendChunk)
+        }
+        self.queries = tuple(kind for feature in features for kind in feature.queries)
+        self.owners: dict[object, str] = {}
+        """The name of the feature of each table, command and query; the kernel's have none."""
+        for feature in features:
+            for table in feature.tables:
+                _add(self.tables, "table", table.name, table)
+            for kind in feature.commands:
+                _check_command(kind)
+                _add(self.commands, "command", tag_of(kind), kind)
+            declared = (*feature.tables, *feature.commands, *feature.queries)
+            self.owners.update(dict.fromkeys(declared, feature.name))
+        self._format = CommandFormat(self.commands)
+
+    def decode(self, payload: bytes, *, validate: bool = False) -> Command[Any]:
+        """Return the command in a log entry or a request; see `loads`."""
+        command: Command[Any] = loads(payload, self._format, validate=validate)
+        return command
+
+
+def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
+    if name in declared:
+        raise ConfigError(
+            f"the {what} {name!r} is declared twice, as {declared[name]!r} and as {new!r}: the "
+            f"name identifies it between servers, so rename one, or pass it only once"
+        )
+    declared[name] = new
+
+
+def _check_command(kind: Any) -> None:
+    if not (isinstance(kind, type) and issubclass(kind, Command) and attrs.has(kind)):
+        raise ConfigError(
+            f"{kind!r} is not a command: derive it from catalog.Command, and add @attrs.frozen"
+        )
+    if tag_of(kind) in COMPOUNDS:
+        raise ConfigError(f"every registry has a command {kind.__name__}: rename yours")
+    if hidden := sorted(RESERVED_FIELDS & attrs.fields_dict(kind).keys()):
+        raise ConfigError(
+            f"{kind.__name__}.{hidden[0]} is a field, but all commands have an attribute of this "
+            f"name: rename the field, or annotate it with ClassVar if you meant that attribute"
+        )

@@ -1,0 +1,370 @@
+"""`Store`, the state machine that applies log entries to the tables and runs queries.
+
+One entry goes through these steps:
+
+1. It is decoded. A server that does not know the command stops; see `catalog.store.versions`.
+2. The command changes tables, which note each change in the undo log.
+3. The triggers of these changes run, and may change further tables.
+4. If the command or a trigger raised `Refuse`, the undo log is played backwards.
+5. The tables that changed update their indexes, and the readers of their topics are notified.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import trio
+
+from catalog.errors import ConfigError, ProtocolError
+from catalog.rpc.codec import Encoded
+from catalog.store.command import Applied, Command, Refusal, Refuse
+from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
+from catalog.store.query import Query
+from catalog.store.schema import Schema, StoredFeature
+from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
+from catalog.store.transactions import Compound, parts_of
+from catalog.store.versions import describe, higher
+from catalog.store.watchers import Callback, Watchers
+from quorum import MachineTooOld
+from quorum.machine.local_errors import raise_if_local
+
+if TYPE_CHECKING:
+    from quorum.core.messages import Entries
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+C = TypeVar("C", bound=Content[Any])
+
+Found: TypeAlias = tuple[T, int, tuple[Topic, ...]]
+"""The result of a query, its index, and the topics whose changes can change it."""
+
+TRIGGER_DEPTH_MAX: Final = 32  # part of the replicated behaviour: it must not change
+"""Triggers may cause further triggers up to this depth. A cycle would never end."""
+
+
+class Store:
+    """The tables of some features; a `quorum.StateMachine`.
+
+    Commands, triggers and queries get the store as `db`, and use `db[table]`, `applied`, `clock`
+    and `version`. Queries never see a part of an entry.
+
+    Raises:
+        ConfigError: two tables or two commands have the same name.
+
+    """
+
+    confidential = True
+    """Commands contain secrets, so `quorum` must not show them in the server's log."""
+
+    def __init__(self, features: Sequence[StoredFeature]) -> None:
+        self.schema = Schema(features)
+        self.tables = self.schema.tables
+        """The declarations of the tables, by name."""
+        self.supported = self.schema.supported
+        """The highest version of each replicated feature that this server supports."""
+        self.applied = 0
+        """The index of the entry that is being applied, or else of the last one."""
+        self.term = 0
+        """The Raft term of the entry that is being applied."""
+        self.clock = 0
+        """The time of the cluster in ms: the highest stamp of the entries. It is not the time of
+        day, and it stands still while there is no leader."""
+        self.command: Command[Any] | None = None
+        """The command of the entry that is being applied."""
+        self.in_transaction = False
+        """True while the steps of a transaction run."""
+        self.restored = 0
+        """Counts the snapshots that were restored. After one, indexes may be lower than before."""
+        self.reads: dict[Topic, int] | None = None
+        """While a query runs, the topics that it has read, with their indexes."""
+        self.decoded: dict[bytes, Command[Any]] = {}
+        """The commands that this server proposes now, by payload; it has decoded them already."""
+        self._writable = False
+        self._undo_log: list[tuple[Content[Any], Any, Any, Any]] = []
+        self._changed: dict[Topic, None] = {}
+        self._watchers = Watchers()
+        self._set_contents({table: table.create(self, table) for table in self.tables.values()})
+        self._set_versions({})
+
+    def __getitem__(self, table: BaseTable[Any, C]) -> C:
+        """Return the content of a table. Do not keep it: a restored snapshot replaces it."""
+        try:
+            return self._contents[table]  # type: ignore[return-value]
+        except KeyError:
+            raise ConfigError(
+                f"this server has no table {table.name!r}: add it to the tables of its feature, "
+                f"and pass that feature to open_node"
+            ) from None
+
+    def version(self, feature: str) -> int:
+        """Return the version in force of a feature; 0 if not all servers have the feature yet."""
+        return self.versions.get(feature, 0)
+
+    def feature_of(self, declared: object) -> str:
+        """Return the name of the feature of a table, or of a class of commands or queries."""
+        return self.schema.owners.get(declared, "")
+
+    # Queries.
+
+    def find(self, query: Query[T]) -> Found[T]:
+        """Run a query, and note what it reads."""
+        reads = self.reads = {}
+        try:
+            return query.run(self), max(reads.values(), default=0), tuple(reads)
+        finally:
+            self.reads = None
+
+    @contextmanager
+    def untracked(self) -> Iterator[None]:
+        """Let a query read rows whose changes neither raise its index nor wake its readers."""
+        reads, self.reads = self.reads, None
+        try:
+            yield
+        finally:
+            self.reads = reads
+
+    def attach(self, topic: Topic, callback: Callback) -> None:
+        """Call a function whenever a topic changes; it must not block."""
+        self._watchers.attach(topic, callback)
+
+    def detach(self, topic: Topic, callback: Callback) -> None:
+        """Undo `attach`."""
+        self._watchers.detach(topic, callback)
+
+    async def wait_change(self, *topics: Topic) -> None:
+        """Wait until one of these topics changes from now on."""
+        changed = trio.Event()
+        for topic in topics:
+            self.attach(topic, changed.set)
+        try:
+            await changed.wait()
+        finally:
+            for topic in topics:
+                self.detach(topic, changed.set)
+
+    # Commands.
+
+    def command_of(self, entry: Encoded) -> Command[Any]:
+        """Return the command of a `Write`.
+
+        Raises:
+            ProtocolError: it is unknown, invalid, or not one that clients may send.
+
+        """
+        command: Command[Any] | None = entry.value
+        if command is None or any(type(one) not in self.schema.owners for one in parts_of(command)):
+            command = self.schema.decode(entry.data, validate=True)
+            entry.value = command
+        for one in parts_of(command):
+            if one.internal:
+                raise ProtocolError(f"only servers write {type(one).__name__}; nothing changed")
+        return command
+
+    def apply(self, entries: Entries) -> Sequence[Applied]:
+        """Apply log entries, and return the outcome of each.
+
+        Raises:
+            MachineTooOld: this server does not know a command, or a version of a feature.
+
+        """
+        outcomes = []
+        rows = zip(entries.terms, entries.stamps, entries.payloads, strict=True)
+        self._writable = True
+        try:
+            for index, (term, stamp, payload) in enumerate(rows, entries.first):
+                command = self.command = self._decode(payload, index)
+                self.applied, self.term, self.clock = index, term, max(self.clock, stamp)
+                outcomes.append(self._apply(command))
+        finally:
+            self._writable, self.command = False, None
+        changed, self._changed = self._changed, {}
+        self._watchers.notify(changed)
+        return outcomes
+
+    def run(self, command: Command[Any]) -> Applied:
+        """Carry out a command of any kind. Outside a log entry, it may only read."""
+        return command.run(self) if isinstance(command, Compound) else self.attempt(command)
+
+    def attempt(self, command: Command[Any]) -> Applied:
+        """Carry out a single command with its triggers, or nothing of it."""
+        start = len(self._undo_log)
+        try:
+            value = command.apply(self)
+            self._run_triggers(start)
+        except Refuse as refusal:
+            self.undo(start)
+            return Applied(self.applied, refusal.code, refusal.detail)
+        return Applied(self.applied, value=value)
+
+    def record(self, content: Content[Any], key: object, old: object, new: object) -> None:
+        """See `Content.record`."""
+        if not self._writable:
+            raise RuntimeError(
+                f"table {content.table.name!r} can only be changed while a log entry is applied: "
+                f"make the change in the `apply` method of a command"
+            )
+        self._undo_log.append((content, key, old, new))
+
+    def undo(self, start: int = 0) -> None:
+        """Undo the current entry, except for its first `start` changes."""
+        while len(self._undo_log) > start:
+            content, key, old, new = self._undo_log.pop()
+            content.undo(key, old, new)
+
+    def _decode(self, payload: bytes, index: int) -> Command[Any]:
+        if self.decoded and (command := self.decoded.pop(payload, None)) is not None:
+            return command
+        try:
+            return self.schema.decode(payload)
+        except ProtocolError as error:
+            raise_if_local(error)
+            raise MachineTooOld(_stopped(f"it cannot read log entry {index} ({error})")) from error
+
+    def _apply(self, command: Command[Any]) -> Applied:
+        try:
+            outcome = self.run(command)
+            edits = self._run_commit_triggers()
+        except Exception as error:
+            raise_if_local(error)  # the other servers may have applied the entry
+            # Every replica fails in the same way, now and after each restart. So a fault costs one
+            # command, not the cluster.
+            name = type(command).__name__
+            log.exception("the command %s in entry %d failed, and was undone", name, self.applied)
+            self.undo()
+            text = (
+                f"the command {name} in entry {self.applied} raised an exception; nothing changed: "
+                f"the log of each server has the traceback"
+            )
+            outcome, edits = Applied(self.applied, Refusal.FAILED, text), {}
+        self._commit(edits)
+        return outcome
+
+    def _run_triggers(self, start: int) -> None:
+        """Run the triggers of the changes from `start` on, then those of their own changes."""
+        for _ in range(TRIGGER_DEPTH_MAX):
+            changes = self._undo_log[start:]
+            if not changes:
+                return
+            start += len(changes)
+            for content, _key, old, new in changes:
+                for trigger in self._change_triggers.get(content.table, ()):
+                    trigger(self, old, new)
+        raise RuntimeError(f"triggers caused each other {TRIGGER_DEPTH_MAX} times")
+
+    def _run_commit_triggers(self) -> dict[Content[Any], list[Edit]]:
+        """Run the triggers at the end of an entry; return all its changes by table."""
+        edits: dict[Content[Any], list[Edit]] = {}
+        start = self._collect(edits, 0)
+        for table, trigger in self._commit_triggers:
+            if found := edits.get(self._contents[table]):
+                pairs = net_changes(found).values()
+                trigger(self, [pair for pair in pairs if pair[0] is not pair[1]])
+        self._run_triggers(start)
+        self._collect(edits, start)
+        return edits
+
+    def _collect(self, edits: dict[Content[Any], list[Edit]], start: int) -> int:
+        """Add the changes from `start` on to `edits`; return the length of the undo log."""
+        for content, key, old, new in self._undo_log[start:]:
+            edits.setdefault(content, []).append((key, old, new))
+        return len(self._undo_log)
+
+    def _commit(self, edits: Mapping[Content[Any], Sequence[Edit]]) -> None:
+        self._undo_log.clear()
+        for content, changes in edits.items():
+            content.index, name = self.applied, content.table.name
+            self._changed[name, "", ""] = None
+            for index, value in content.commit(changes):
+                self._changed[name, index, value] = None
+        for content in self._expiring:
+            content.expire()
+
+    # Versions.
+
+    def raise_versions(self, versions: Mapping[str, int]) -> None:
+        """Apply `RaiseVersions`; raise `MachineTooOld` if this server lacks one of them."""
+        if missing := higher(versions, self.supported):
+            why = f"from entry {self.applied} on the cluster uses {describe(missing)}"
+            raise MachineTooOld(_stopped(why))
+        self._set_versions({**self.recorded_versions, **higher(versions, self.recorded_versions)})
+
+    def _set_versions(self, recorded: Mapping[str, int]) -> None:
+        self.recorded_versions = dict(sorted(recorded.items()))
+        """The versions that the log has recorded."""
+        self.versions = self.recorded_versions or dict.fromkeys(self.supported, 1)
+        """The version in force of each feature."""
+        self._change_triggers: dict[BaseTable[Any, Any], list[Callable[..., None]]] = {}
+        self._commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
+        for table in self.tables.values():
+            if self.version(self.feature_of(table)):
+                for other, trigger in table.change_triggers:
+                    self._change_triggers.setdefault(other, []).append(trigger)
+                for other, trigger in table.commit_triggers:
+                    if other in self._contents:
+                        self._commit_triggers.append((other, trigger))
+
+    # Snapshots.
+
+    def snapshot(self) -> Iterator[bytes]:
+        """Return the state in chunks that are encoded when they are read.
+
+        Only references are collected now; the values that they refer to never change.
+        """
+        summary = Summary(self.applied, self.clock, self.recorded_versions)
+        return snapshot_chunks(summary, self._contents.values())
+
+    def restore(self, snapshot: bytes) -> None:
+        """Replace the state by that of a snapshot; subscribers start again.
+
+        Raises:
+            ProtocolError: the snapshot is damaged, or not supported; nothing changed.
+
+        """
+        self.restore_chunks(iter((snapshot,)))()
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """Read a snapshot, in any thread; return a function that replaces the state by it.
+
+        Raises:
+            ProtocolError: as `restore`.
+
+        """
+        reader = image_reader(self, self.supported)
+        for chunk in chunks:
+            reader.feed(chunk)
+        return partial(self._install, reader.finish())
+
+    def replace_all(self, image: Image) -> None:
+        """Replace all tables within the current entry; see `catalog.store.restore`."""
+        contents, shift_ms = dict(self._contents), self.clock - image.summary.clock
+        for table, content in image.contents.items():
+            if content.index or contents[table].index:
+                contents[table] = content.rebase(contents[table], shift_ms)
+                contents[table].index = self.applied
+        self._undo_log.clear()
+        self._install(Image(Summary(self.applied, self.clock, self.recorded_versions), contents))
+
+    def _install(self, image: Image) -> None:
+        self.applied, self.clock = image.summary.applied, image.summary.clock
+        self._set_contents(image.contents)
+        self._set_versions(image.summary.versions)
+        self.restored += 1
+        self._watchers.notify_all()
+
+    def _set_contents(self, contents: dict[BaseTable[Any, Any], Content[Any]]) -> None:
+        self._contents = contents
+        self._expiring = [
+            one for one in contents.values() if type(one).expire is not Content.expire
+        ]
+
+
+def _stopped(why: str) -> str:
+    return (
+        f"this server stops, because {why}; nothing was skipped, and its data is intact: restart "
+        f"it with the release and the features that the other servers have"
+    )

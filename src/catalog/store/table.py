@@ -1,0 +1,246 @@
+"""Tables of immutable rows, with secondary indexes.
+
+    WORKERS = Table("workers", Worker, "name", {"model": lambda worker: [worker.model]})
+    db[WORKERS].put(Worker("w1", "h100"))
+    db[WORKERS].where("model", "h100")
+
+Each read notes what it depends on. So a query waits for changes of exactly the rows that it read.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+
+from attrs import fields_dict, frozen, has
+
+from catalog.limits import EMPTY
+from catalog.rpc.codec import dumps, loads
+from catalog.store.changes import ChangeKind, ChangeLog, RowChange
+from catalog.store.content import (
+    ALL,
+    KEY,
+    BaseTable,
+    Content,
+    Edit,
+    Group,
+    Groups,
+    Indexes,
+    in_parts,
+    net_changes,
+    rebased,
+    written,
+)
+
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+Row = TypeVar("Row")
+
+ROWS_PER_PART: Final = 64
+"""Rows in one part of a snapshot."""
+
+
+@frozen
+class RowsHead:
+    """The log indexes of a table's groups in a snapshot; those of the keys are with their rows."""
+
+    extinction: int
+    groups: tuple[tuple[Group, int], ...]
+
+
+class Rows(Content[Row]):
+    """The content of a `Table`. Only commands and triggers may call `put` and `delete`."""
+
+    table: Table[Row]
+    head_type = RowsHead
+
+    def __init__(self, db: Store, table: Table[Row]) -> None:
+        super().__init__(db, table)
+        self.part_type = tuple[tuple[int, table.row], ...]  # type: ignore[name-defined]
+        self._rows: dict[str, Row] = {}
+        self._groups: Groups[Group] = Groups()
+        self._indexes: Indexes[Group] = Indexes()
+        self._changes: ChangeLog[Row] = ChangeLog()
+
+    def get(self, key: str = "") -> Row | None:
+        """Return the row with a key, or `None`."""
+        self.depend(KEY, key)
+        return self._rows.get(key)
+
+    def all(self) -> tuple[Row, ...]:
+        """Return all rows, sorted by key."""
+        self.depend()
+        return tuple(self._rows[key] for key in sorted(self._rows))
+
+    def where(self, index: str, value: str) -> tuple[Row, ...]:
+        """Return the rows with a value in an index, sorted by key.
+
+        Raises:
+            ValueError: the table has no such index.
+
+        """
+        if (index, value) == ALL:
+            return self.all()
+        if index == KEY:
+            return () if (row := self.get(value)) is None else (row,)
+        if index not in self.table.indexes:
+            raise self.unknown_index(index, value)
+        self.depend(index, value)
+        return tuple(self._rows[key] for key in self._groups.of((index, value)))
+
+    def put(self, row: Row) -> Row:
+        """Add a row, or replace the one with its key; return the row as it is stored.
+
+        The fields `create_index` and `modify_index` are set if the row has them. A write without an
+        effect changes no index, and wakes no reader.
+        """
+        table = self.table
+        if type(row) is not table.row:
+            raise TypeError(f"table {table.name!r} has rows of {table.row.__name__}, not {row!r}")
+        # A row that does not match its annotations must fail now, and not when a snapshot is read.
+        row = loads(dumps(row), table.row)
+        key = table.key_of(row)
+        if not isinstance(key, str):
+            raise TypeError(f"the key of a row of table {table.name!r} must be a str, not {key!r}")
+        old = self._rows.get(key)
+        if table.has_log_indexes:
+            if old is not None and old == written(row, old, getattr(old, "modify_index", 0)):
+                return old
+            row = written(row, old, self.db.applied)
+        elif old is not None and old == row:
+            return old
+        self._groups_of(row)  # a faulty index fails before anything has changed
+        self.record(key, old, row)
+        self._replace(key, old, row)
+        return row
+
+    def delete(self, key: str = "") -> Row | None:
+        """Remove a row and return it; `None` if it does not exist."""
+        old = self._rows.get(key)
+        if old is not None:
+            self.record(key, old, None)
+            self._replace(key, old, None)
+        return old
+
+    # The methods of `Content`.
+
+    def undo(self, key: str, old: Row | None, new: Row | None) -> None:
+        """See `Content.undo`."""
+        self._replace(key, new, old)
+
+    def commit(self, edits: Sequence[Edit]) -> Iterator[Group]:
+        """See `Content.commit`."""
+        index = self.db.applied
+        for key, (old, new) in net_changes(edits).items():
+            before = () if old is None else (ALL, (KEY, key), *self._groups_of(old))
+            after = () if new is None else (ALL, (KEY, key), *self._groups_of(new))
+            for group in dict.fromkeys((*before, *after)):
+                if group not in after:
+                    change = RowChange(index, ChangeKind.REMOVED, old)
+                else:
+                    kind = ChangeKind.UPDATED if group in before else ChangeKind.ADDED
+                    change = RowChange(index, kind, new)
+                self._changes.record(group, change)
+                if group != ALL:
+                    exists = group in after or group in self._groups
+                    self._indexes.changed(group, index, exists=exists)
+                    yield group
+
+    def index_of(self, index: str = "", value: str = "") -> int:
+        """See `Content.index_of`."""
+        return self._indexes.of((index, value)) if index else self.index
+
+    def changes(self, index: str, value: str, after: int) -> tuple[RowChange[Row], ...] | None:
+        """See `Content.changes`."""
+        if after >= self.index_of(index, value):
+            return ()
+        return self._changes.since((index, value), after)
+
+    def snapshot(self) -> tuple[RowsHead, Iterable[Any]]:
+        """See `Content.snapshot`."""
+        indexes = self._indexes
+        groups = tuple((group, indexes.of(group)) for group in sorted(self._groups))
+        rows = [(indexes.of((KEY, key)), self._rows[key]) for key in sorted(self._rows)]
+        return RowsHead(indexes.extinction, groups), in_parts(rows, ROWS_PER_PART)
+
+    def restore_head(self, head: RowsHead) -> None:
+        """See `Content.restore_head`."""
+        self._indexes = Indexes(head.extinction, dict(head.groups))
+
+    def restore_part(self, part: tuple[tuple[int, Row], ...]) -> None:
+        """See `Content.restore_part`."""
+        for index, row in part:
+            key = self.table.key_of(row)
+            self._replace(key, None, row)
+            self._indexes.by_name[KEY, key] = index
+
+    def restore_end(self, applied: int) -> None:
+        """See `Content.restore_end`."""
+        self._changes.floor = applied
+        for group in self._groups:  # the snapshot may be from a release without this index
+            self._indexes.by_name.setdefault(group, self.index)
+
+    def rebase(self, _previous: Self, _shift_ms: int) -> Self:
+        """See `Content.rebase`."""
+        index = self._changes.floor = self.db.applied
+        self._indexes.rebase(index)
+        if self.table.has_log_indexes:
+            self._rows = {key: rebased(row, index) for key, row in self._rows.items()}
+        return self
+
+    def _replace(self, key: str, old: Row | None, new: Row | None) -> None:
+        if old is not None:
+            for group in self._groups_of(old):
+                self._groups.discard(group, key)
+        if new is None:
+            del self._rows[key]
+            return
+        self._rows[key] = new
+        for group in self._groups_of(new):
+            self._groups.add(group, key)
+
+    def _groups_of(self, row: Row) -> list[Group]:
+        """Return the groups of the secondary indexes in which a row is."""
+        groups = []
+        for name, find_values in self.table.indexes.items():
+            values = find_values(row)
+            for value in (values,) if isinstance(values, str) else values:
+                if not isinstance(value, str):
+                    raise TypeError(f"index {name!r} must give texts, not {value!r}")
+                groups.append((name, value))
+        return sorted(groups)
+
+
+class Table(BaseTable[Row, Rows[Row]]):
+    """The declaration of a table; in a command or query, `db[table]` gives its `Rows`.
+
+    Args:
+        name: identifies the table in snapshots and subscriptions.
+        row: a frozen attrs class with annotated fields.
+        key: the attribute, a text, that identifies a row; empty for a table with only one row.
+        indexes: secondary indexes by name. Each function returns the text, or the texts, under
+            which `Rows.where` finds a row.
+        visible: returns the permission that a reader of a row needs.
+
+    """
+
+    def __init__(
+        self,
+        name: str,
+        row: type[Row],
+        key: str,
+        indexes: Mapping[str, Callable[[Row], Iterable[str]]] = EMPTY,
+        *,
+        visible: Callable[[Row], Any] | None = None,
+    ) -> None:
+        if not has(row):
+            raise TypeError(f"the rows of table {name!r} need an attrs class: add @attrs.frozen")
+        fields = fields_dict(row)
+        if key and key not in fields and not hasattr(row, key):
+            raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
+        if indexes.keys() & {"", KEY}:
+            raise ValueError(f"an index of table {name!r} cannot be named '' or {KEY!r}")
+        super().__init__(name, row, key, Rows, visible=visible)
+        self.indexes = dict(indexes)
+        self.has_log_indexes = "modify_index" in fields

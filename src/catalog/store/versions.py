@@ -1,0 +1,51 @@
+"""The versions of features, for rolling upgrades.
+
+A command must have the same effect on every replica, even if they run different releases. So each
+feature declares the highest version that its code supports, and the log records the *version in
+force*. These rules keep the replicas equal:
+
+* The leader refuses a command whose `since` is above the version in force. Changed behaviour of an
+  existing command or trigger must depend on `db.version(feature)`.
+* The leader raises a version when all voters and learners have published by gossip that they
+  support it. Until then, every upgraded server can be rolled back. A version is never lowered.
+* A feature that is new to the cluster has the version 0 until then, and its triggers do not run.
+* A server stops at an entry or a snapshot that it does not understand, and never skips one.
+
+Before the first versions are recorded, each feature of a server counts as version 1. `quorum` has
+the same rules for a state machine with a single version (`quorum.Versioned`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, ClassVar
+
+from attrs import frozen
+
+from catalog.store.command import Command
+
+if TYPE_CHECKING:
+    from catalog.store.store import Store
+
+
+@frozen
+class RaiseVersions(Command[None]):
+    """Put these versions of features in force, unless higher ones are."""
+
+    internal: ClassVar[bool] = True
+
+    versions: Mapping[str, int]
+
+    def apply(self, db: Store) -> None:
+        """Record the versions; a server that lacks one stops here."""
+        db.raise_versions(self.versions)
+
+
+def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, int]:
+    """Return the versions that are above those in `than`, sorted by feature."""
+    return {name: one for name, one in sorted(versions.items()) if one > than.get(name, 0)}
+
+
+def describe(versions: Mapping[str, int]) -> str:
+    """Return a text such as "version 2 of feature 'gpus'"."""
+    return ", ".join(f"version {one} of feature {name!r}" for name, one in versions.items())

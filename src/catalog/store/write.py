@@ -1,0 +1,177 @@
+"""The request that carries a command to the leader, and the encoding of commands and results.
+
+A command is encoded once, by its sender, and is forwarded and logged as it is. Only the sender and
+the servers need its class: the agents in between pass on the bytes of both command and result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import repeat
+from typing import Any
+
+from attrs import field, frozen
+
+from catalog.errors import PermissionDenied, ProtocolError
+from catalog.rpc.codec import (
+    COMMAND_BYTES_MAX,
+    Encoded,
+    Format,
+    dumps,
+    pop_tag,
+    structure,
+    tag_of,
+    tagged,
+    unstructure,
+)
+from catalog.rpc.needs import Need
+from catalog.rpc.request import Answerer, Handler, Request, request
+from catalog.store.command import Applied, Command, Refusal, refusal_code
+from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
+from catalog.unchecked import replaced
+
+COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
+
+
+class CommandFormat(Format):
+    """The format of log entries: a map with the fields of a command and its tag.
+
+    Args:
+        kinds: the commands that can be decoded, by tag. Encoding needs none.
+
+    """
+
+    name = "command"
+
+    def __init__(self, kinds: Mapping[str, type[Command[Any]]]) -> None:
+        self._kinds = kinds
+
+    def unstructure(self, command: Command[Any]) -> Any:
+        """See `Format.unstructure`."""
+        if not isinstance(command, Compound):
+            return tagged(command)
+        return {command.FIELD: list(map(tagged, command.parts)), "type": tag_of(type(command))}
+
+    def structure(self, plain: Any, *, validate: bool) -> Command[Any]:
+        """See `Format.structure`."""
+        tag = pop_tag(plain)
+        if (kind := COMPOUNDS.get(tag)) is None:
+            return self._single(tag, plain, validate=validate)
+        parts = plain.pop(kind.FIELD)
+        if plain or not isinstance(parts, list):
+            raise TypeError(f"a {tag} has only an array of {kind.FIELD}")
+        if validate and not 0 < len(parts) <= BATCH_COMMANDS_MAX:  # before the work for each
+            raise ValueError(f"{len(parts)} {kind.FIELD}; a {tag} has 1 to {BATCH_COMMANDS_MAX}")
+        commands = tuple([self._single(pop_tag(one), one, validate=validate) for one in parts])
+        return replaced(object.__new__(kind), **{kind.FIELD: commands})
+
+    def _single(self, tag: str, plain: Any, *, validate: bool) -> Command[Any]:
+        kind = self._kinds.get(tag)
+        if kind is None:
+            raise ProtocolError(f"none of this server's features has the command {tag[:80]!r}")
+        command: Command[Any] = structure(plain, kind, validate=validate)
+        return command
+
+
+_FOR_ENCODING = CommandFormat({})
+
+
+def encode(command: Command[Any]) -> bytes:
+    """Return a command as the payload of a log entry; raise `ProtocolError` if it is too large."""
+    if not isinstance(command, Command):
+        raise TypeError(
+            f"expected an object of a subclass of catalog.Command, not {command!r:.200}"
+        )
+    return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
+
+
+@frozen
+class AppliedFormat(Format):
+    """The format of `Applied`, whose values have the types that the command declares."""
+
+    name = "result"
+
+    command: Command[Any] | None
+    """`None` at an agent that only forwards the command."""
+
+    def unstructure(self, applied: Applied) -> Any:
+        """See `Format.unstructure`."""
+        value = applied.value
+        if value is not None:
+            value = unstructure(value, self._result_type)
+        parts = [one.unstructure(part) for part, one in self._with_formats(applied.parts)]
+        return [applied.index, applied.refusal, applied.detail, parts, value]
+
+    def structure(self, plain: Any, *, validate: bool) -> Applied:
+        """See `Format.structure`."""
+        index, refusal, detail, parts, value = plain
+        if value is not None:
+            value = structure(value, self._result_type, validate=validate)
+        found = [one.structure(part, validate=validate) for part, one in self._with_formats(parts)]
+        return Applied(index, refusal and refusal_code(refusal), detail, tuple(found), value)
+
+    @property
+    def _result_type(self) -> Any:
+        return Any if self.command is None else self.command.RESULT
+
+    def _with_formats(self, parts: Any) -> Any:
+        """Return pairs of each part's outcome and its format."""
+        if not parts:
+            return ()
+        commands = repeat(None) if self.command is None else parts_of(self.command)
+        return zip(parts, map(AppliedFormat, commands), strict=False)
+
+
+def _encoded(command: Command[Any] | Encoded) -> Encoded:
+    return command if isinstance(command, Encoded) else Encoded(encode(command), command)
+
+
+@request(Answerer.LEADER, repeatable=False)
+@frozen
+class Write(Request[Applied]):
+    """Append a command to the log. The result may be a refusal: see `Applied.ok`.
+
+    Raises:
+        ProtocolError: the command is too large for a log entry, or the servers do not know it.
+
+    """
+
+    __match_args__ = ("command",)
+
+    entry: Encoded = field(converter=_encoded)
+
+    @property
+    def command(self) -> Any:
+        """The command; in a received request, `None` until `Store.command_of` has decoded it."""
+        return self.entry.value
+
+    @property
+    def result_type(self) -> Any:
+        """See `Request.result_type`."""
+        return AppliedFormat(self.command)
+
+    def parts(self, node: Any) -> Sequence[tuple[object, Sequence[Need]]]:
+        """Return the command, or each part of a batch or transaction, with its permissions."""
+        parts = parts_of(node.db.command_of(self.entry))
+        return [(one, tuple(one.needs_after(node.db, parts[:at]))) for at, one in enumerate(parts)]
+
+    async def answer_denied(
+        self, denials: Sequence[PermissionDenied | None], handler: Handler
+    ) -> Applied:
+        """Carry out the permitted commands of a batch, and nothing of a transaction."""
+        command, done = self.command, Applied(0)
+        if not isinstance(command, Compound):
+            raise next(one for one in denials if one is not None)
+        if isinstance(command, Batch) and not all(denials):
+            rest = [one for one, error in zip(command.commands, denials, strict=True) if not error]
+            done = await handler(replaced(self, entry=Write(Batch(rest)).entry))
+        # If the rest was refused as a whole, it has no parts.
+        answers, otherwise = iter(done.parts), replaced(done, parts=())
+        parts = tuple(
+            next(answers, otherwise)
+            if error is None
+            else Applied(done.index, Refusal.DENIED, str(error))
+            for error in denials
+        )
+        first = next(part for part in parts if not part.ok)
+        return Applied(done.index, first.refusal, first.detail, parts)

@@ -1,1 +1,0 @@
-"""The registry's values and commands, their limits and their encoding."""

@@ -1,0 +1,92 @@
+"""The store of the standard registry, with short ways to read it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from catalog import STANDARD, Applied, Command, Feature, Store
+from catalog.cluster.settings import AUTOPILOT_TABLE
+from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
+from catalog.features.services.values import Change, NodeView, Update, View
+from catalog.features.sessions.table import SESSION_TABLE
+from catalog.features.sessions.values import Session
+from catalog.server import CLUSTER
+from catalog.store.content import Topic
+from catalog.store.schema import Schema
+from catalog.store.write import encode
+from quorum.core.messages import Entries
+
+FEATURES = (CLUSTER, *STANDARD)
+SCHEMA = Schema(FEATURES)
+decode = SCHEMA.decode
+COMMANDS = tuple(kind for one in FEATURES for kind in one.commands if not kind.internal)
+"""The single commands that clients can send."""
+OPERATIONS = tuple(kind for kind in COMMANDS if not kind.reads_only)
+
+
+def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = None) -> list[Applied]:
+    """Apply commands (or raw payloads) to a store, one entry each, after what it has.
+
+    `stamp` is the time of the cluster in ms; without it, no time passes.
+    """
+    payloads = tuple(one if isinstance(one, bytes) else encode(one) for one in commands)
+    count = len(payloads)
+    stamps = (store.clock if stamp is None else stamp,) * count
+    run = Entries(store.applied + 1, (1,) * count, stamps, bytes(count), payloads)
+    return list(store.apply(run))
+
+
+class Registry(Store):
+    """A store with the standard features, which also collects the topics that change."""
+
+    def __init__(self, features: Sequence[Feature] = FEATURES) -> None:
+        super().__init__(features)
+        self._topics: dict[Topic, None] = {}
+
+    def _commit(self, edits: Any) -> None:
+        super()._commit(edits)
+        self._topics.update(self._changed)
+
+    def drain(self) -> set[Topic]:
+        """Return the topics that have changed since the last call."""
+        topics, self._topics = self._topics, {}
+        return set(topics)
+
+    def to_bytes(self) -> bytes:
+        return b"".join(self.snapshot())
+
+    def lookup(self, name: str, *, healthy: bool = True, tag: str | None = None) -> View:
+        return self[SERVICE_TABLE].view(name, healthy=healthy).select(tag=tag)
+
+    def node(self, name: str) -> NodeView | None:
+        return self[SERVICE_TABLE].node(name)
+
+    def nodes(self) -> tuple[NodeView, ...]:
+        return self[SERVICE_TABLE].nodes()
+
+    def get(self, key: str) -> KeyValue | None:
+        return self[KEY_TABLE].get(key)
+
+    def sessions(self) -> tuple[Session, ...]:
+        return self[SESSION_TABLE].all()
+
+    def session(self, session_id: str) -> Session | None:
+        return self[SESSION_TABLE].get(session_id)
+
+    def rules(self) -> AutopilotConfigInForce | None:
+        return self[AUTOPILOT_TABLE].get()
+
+    def changes(self, name: str, after: int) -> tuple[Change, ...] | None:
+        """Return the changes of a service after an index; `None`: they are forgotten."""
+        found = self[SERVICE_TABLE].changes(BY_SERVICE, name, after)
+        return found and tuple(Change(one.index, one.kind, one.row) for one in found)
+
+    def update(self, name: str, after: int) -> Update:
+        return self[SERVICE_TABLE].update(name, after)
+
+    def key_update(self, prefix: str, after: int | None) -> KeyDelta:
+        return self[KEY_TABLE].update(prefix, after)
