@@ -36,6 +36,8 @@ from catalog.errors import Unavailable as Unavailable
 from catalog.feature import Feature as Feature
 from catalog.feature import Guard as Guard
 from catalog.feature import Part as Part
+from catalog.features.kv.locks import Held as Held
+from catalog.features.kv.locks import LiveSession as LiveSession
 from catalog.features.kv.values import FencingToken as FencingToken
 from catalog.features.kv.values import KeyValue as KeyValue
 from catalog.features.services.checks import HttpCheck as HttpCheck
@@ -50,8 +52,6 @@ from catalog.features.services.values import Node as Node
 from catalog.features.services.values import NodeView as NodeView
 from catalog.features.services.values import Service as Service
 from catalog.features.services.values import View as View
-from catalog.features.sessions.locks import Held as Held
-from catalog.features.sessions.locks import LiveSession as LiveSession
 from catalog.features.sessions.values import Behaviour as Behaviour
 from catalog.node import RunningNode as RunningNode
 from catalog.open import open_node as open_node
@@ -59,6 +59,7 @@ from catalog.remote import connect_node as connect_node
 from catalog.replicated import open_replica as open_replica
 from catalog.rpc.codec import unpacked as unpacked
 from catalog.rpc.request import Answerer as Answerer
+from catalog.rpc.request import Consistency as Consistency
 from catalog.rpc.request import Handler as Handler
 from catalog.rpc.request import Handlers as Handlers
 from catalog.rpc.request import Request as Request
@@ -79,7 +80,6 @@ from catalog.store.command import Refuse as Refuse
 from catalog.store.command import check_cas as check_cas
 from catalog.store.content import BaseTable as BaseTable
 from catalog.store.content import Content as Content
-from catalog.store.query import Consistency as Consistency
 from catalog.store.query import Query as Query
 from catalog.store.query import Reply as Reply
 from catalog.store.store import Store as Store

@@ -18,10 +18,10 @@ from typing import Any, Generic, TypeVar
 import quorum.aio
 from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
+from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.sessions import locks
-from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
 from catalog.rpc.request import Request
-from catalog.store.query import Read
+from catalog.store.query import Query
 from catalog.watch.subscriptions import Following
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
@@ -103,11 +103,11 @@ class Registry(Facade[AsyncioCallers, R]):
         """See `catalog.Registry.do`."""
         return await self.callers.run(lambda: self.inner.do(command))
 
-    async def read(self, query: Read[T]) -> T:
+    async def read(self, query: Query[T]) -> T:
         """See `catalog.Registry.read`."""
         return await self.callers.run(lambda: self.inner.read(query), writes=False)
 
-    def watch(self, query: Read[T]) -> AsyncioIterator[T]:
+    def watch(self, query: Query[T]) -> AsyncioIterator[T]:
         """See `catalog.Registry.watch`."""
         return AsyncioIterator(self.callers, self.inner.watch(query))
 

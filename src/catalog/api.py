@@ -38,8 +38,9 @@ from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
+from catalog.rpc.request import Consistency
 from catalog.store.command import Applied, Command
-from catalog.store.query import WAIT_SECONDS_MAX, Consistency
+from catalog.store.query import WAIT_SECONDS_MAX
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 

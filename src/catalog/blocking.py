@@ -22,10 +22,10 @@ from typing import Any, Generic, TypeVar
 import quorum.blocking
 from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
+from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.sessions import locks
-from catalog.features.sessions.held import HeldFacade, SessionFacade, ended
 from catalog.rpc.request import Request
-from catalog.store.query import Read
+from catalog.store.query import Query
 from catalog.watch.subscriptions import Following
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
@@ -111,11 +111,11 @@ class Registry(Facade[ThreadCallers, R]):
         """See `catalog.Registry.do`."""
         return self.callers.run(lambda: self.inner.do(command))
 
-    def read(self, query: Read[T]) -> T:
+    def read(self, query: Query[T]) -> T:
         """See `catalog.Registry.read`."""
         return self.callers.run(lambda: self.inner.read(query), writes=False)
 
-    def watch(self, query: Read[T]) -> ThreadIterator[T]:
+    def watch(self, query: Query[T]) -> ThreadIterator[T]:
         """See `catalog.Registry.watch`."""
         return ThreadIterator(self.callers, self.inner.watch(query))
 

@@ -19,11 +19,11 @@ import trio
 
 from catalog.cluster.requests import Info, Member, Members
 from catalog.errors import ServersNeeded, Unavailable
-from catalog.rpc.request import Request
+from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Command
-from catalog.store.query import Consistency, Read, Reply
+from catalog.store.query import Query, Reply
 from catalog.store.write import Write
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from quorumkit.backoff import pauses
 
 T = TypeVar("T")
@@ -78,14 +78,14 @@ class Registry(ABC):
         result: T = (await self.ask(Write(command))).result()
         return result
 
-    async def read(self, query: Read[T]) -> T:
+    async def read(self, query: Query[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`.
 
         `ask(query)` returns the result together with its index and its age.
         """
         return (await self.ask(query)).value
 
-    def watch(self, query: Read[T]) -> AsyncIterator[T]:
+    def watch(self, query: Query[T]) -> AsyncIterator[T]:
         """Return an iterator over the result of a query: the present one, then each new one.
 
         Results between two steps of the iterator are skipped. While no server answers, it waits.
@@ -117,7 +117,9 @@ class Scoped(Registry):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
-        return await self._inner.ask(replaced(request, **self._fields) if self._fields else request)
+        return await self._inner.ask(
+            evolve_unchecked(request, **self._fields) if self._fields else request
+        )
 
     async def wait_restart(self) -> None:
         """See `Registry.wait_restart`."""
@@ -127,7 +129,7 @@ class Scoped(Registry):
 class Results(AsyncIterator[T], Generic[T]):
     """The changing result of a query. A step that is cancelled misses nothing."""
 
-    def __init__(self, registry: Registry, query: Read[T]) -> None:
+    def __init__(self, registry: Registry, query: Query[T]) -> None:
         self._registry = registry
         self._query = query
         self._last: Reply[T] | None = None
@@ -150,8 +152,8 @@ class Results(AsyncIterator[T], Generic[T]):
         if self._last is None:
             return await ask(query)
         index = self._last.index
-        reply = await ask(replaced(query, after=index, consistency=Consistency.STALE))
+        reply = await ask(evolve_unchecked(query, after=index, consistency=Consistency.STALE))
         if reply.index >= index:
             return reply
         # This replica is behind, or the cluster was rebuilt. Only the leader knows which is true.
-        return await ask(replaced(query, after=None, consistency=Consistency.DEFAULT))
+        return await ask(evolve_unchecked(query, after=None, consistency=Consistency.DEFAULT))

@@ -6,7 +6,7 @@
 
 However a block ends, also if it is cancelled, its registration or lock is released within a few
 seconds. A session or lock that is lost earlier cancels its block and raises `SessionLost`; see
-`catalog.features.sessions.locks`.
+`catalog.features.kv.locks`.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ import trio
 from catalog.client import Registry
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
 from catalog.features.gossip_services.mixed import MixedTransport
+from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Deregister, Register
 from catalog.features.services.values import Service
-from catalog.features.sessions.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.sessions.values import Behaviour, Session
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Direct, Multiplexer, Transport
 from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription

@@ -255,7 +255,7 @@ def floats(value: Iterable[float]) -> tuple[float, ...]:
     )
 
 
-def sealed(value: Mapping[str, Any]) -> Mapping[str, Any]:
+def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a read-only copy, sorted by name, so that equal mappings have equal encodings."""
     if not isinstance(value, (dict, Mapping)):  # the test for a dict is much faster
         raise TypeError(f"expected a mapping by name, not {value!r}")
@@ -269,7 +269,9 @@ def sealed(value: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def mapping_field(validator: Validator = check_meta, *, kw_only: bool = False) -> Any:
     """Return a field with a read-only mapping, which is empty by default."""
-    return field(factory=dict, kw_only=kw_only, converter=sealed, validator=validator, hash=False)
+    return field(
+        factory=dict, kw_only=kw_only, converter=frozen_mapping, validator=validator, hash=False
+    )
 
 
 def clip(output: str) -> str:

@@ -56,7 +56,7 @@ from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answered_by, answers, handlers_of
 from catalog.server import SERVER_REQUESTS, MakeStore, RunningServer, ServerTask
 from catalog.statistics import NodeStatistics
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
 
@@ -295,7 +295,7 @@ class RunningNode(Registry):
 
     def _with_token(self, request: Request[T], *, own: bool) -> Request[T]:
         secret = "" if request.acl_token else self.guard.token(own=own)
-        return replaced(request, acl_token=secret) if secret else request
+        return evolve_unchecked(request, acl_token=secret) if secret else request
 
     async def _leave_cluster(self) -> None:
         server = self.server

@@ -25,7 +25,7 @@ from catalog.rpc.codec import unpacked
 from catalog.rpc.connections import SocketConnections, open_connections
 from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
 from catalog.rpc.request import Answerer, Request
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
 
@@ -72,7 +72,7 @@ class RemoteRegistry(Registry):
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
         if self._token and not request.acl_token:
-            request = replaced(request, acl_token=self._token)
+            request = evolve_unchecked(request, acl_token=self._token)
         route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
         answer: T = unpacked(await route.ask(request))
         return answer

@@ -22,7 +22,7 @@ _set = object.__setattr__  # the classes are frozen
 _new = object.__new__
 
 
-def replaced(original: T, /, **changes: object) -> T:
+def evolve_unchecked(original: T, /, **changes: object) -> T:
     """Return a copy of a frozen value with some fields changed, as `attrs.evolve` does."""
     kind: Any = original.__class__
     copy: T = _new(kind)

@@ -19,6 +19,7 @@ from attrs import evolve
 from catalog import Refuse, Store
 from catalog.features.kv.commands import Acquire, PutKey
 from catalog.features.kv.delays import LockDelays
+from catalog.features.kv.locks import LiveSession
 from catalog.features.kv.table import KEY_TABLE, KeyTable
 from catalog.features.local import anti_entropy
 from catalog.features.local.anti_entropy import AntiEntropy
@@ -28,10 +29,9 @@ from catalog.features.services.commands import DeregisterService
 from catalog.features.services.table import ServiceTable
 from catalog.features.sessions import leases
 from catalog.features.sessions.leases import SessionClock
-from catalog.features.sessions.locks import LiveSession
 from catalog.features.sessions.table import require_session
+from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
-from catalog.store.query import Consistency
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
 from catalog.watch.subscriptions import Following
@@ -96,7 +96,7 @@ def session_never_expires(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/features/sessions/test_locks.py"
+        "tests/catalog/features/kv/test_live_session.py"
         "::test_tasks_of_one_session_hold_a_lock_one_after_the_other",
         rows="tests.sabotage.registry",
     )

@@ -44,8 +44,7 @@ from catalog.cluster.requests import MemberHealth
 from catalog.config.agent import format_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
-from catalog.rpc.request import answers
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency, answers
 from quorum import Members
 
 log = logging.getLogger("catalog")

@@ -12,7 +12,7 @@ from catalog.cluster.operator import Peers
 from catalog.errors import CatalogError
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import PATIENCE_SECONDS
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 from quorumkit.addresses import Address, parse_address
 
 HINT_SECONDS: Final = 1.0

@@ -11,9 +11,8 @@ from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.coordinates.values import Coordinate
 from catalog.limits import check_name
 from catalog.rpc.needs import OPEN, READ, WRITE, need
-from catalog.rpc.request import Answerer, Request, request
+from catalog.rpc.request import Answerer, Consistency, Request, request
 from catalog.store.command import Applied
-from catalog.store.query import Consistency
 
 
 @frozen

@@ -25,7 +25,7 @@ from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
-from catalog.limits import WILDCARDS, check_meta, check_name, sealed
+from catalog.limits import WILDCARDS, check_meta, check_name, frozen_mapping
 from quorumkit.addresses import Address, format_address, is_srv_name
 from rumor.keyring import KEY_BYTES
 
@@ -184,7 +184,7 @@ class AgentConfig:
     cluster: str = field(default=DEFAULT_CLUSTER, kw_only=True, validator=_check_name)
     """The name of the cluster. Agents of other clusters are refused."""
     meta: Mapping[str, str] = field(
-        factory=dict, kw_only=True, converter=sealed, validator=_check_meta, hash=False
+        factory=dict, kw_only=True, converter=frozen_mapping, validator=_check_meta, hash=False
     )
     """Metadata of the node, which other agents and clients can read."""
     node_id: str = field(default="", kw_only=True, validator=_check_node_id)

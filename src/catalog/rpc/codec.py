@@ -14,7 +14,7 @@ class; logs contain these tags, so a class that is renamed keeps its old one in 
 `ENCODE_ONCE = True` is embedded as bytes, which are cached: it is sent to many readers.
 
 Equal values have equal bytes: fields are in the order of the class, and mappings are sorted when a
-value is made (`limits.sealed`). A field that has its default is omitted, so a default must never
+value is made (`limits.frozen_mapping`). A field that has its default is omitted, so a default must never
 change. A test compares all of them.
 """
 

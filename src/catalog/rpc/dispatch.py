@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from catalog.rpc.forward import Route
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Handlers, Request
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 PATH_CHARS_MAX: Final = 200
 """Length of `Request.forwarded_for`: five IPv6 addresses."""
@@ -104,7 +104,7 @@ def _with_caller(request: Request[Any]) -> Request[Any]:
     if not address:
         return request
     path = f"{request.forwarded_for} {address}".strip()[-PATH_CHARS_MAX:]
-    return replaced(request, forwarded_for=path)
+    return evolve_unchecked(request, forwarded_for=path)
 
 
 def check_forwardable(request: Request[Any]) -> None:

@@ -29,8 +29,7 @@ from catalog.errors import (
 )
 from catalog.rpc.connections import Connections
 from catalog.rpc.errors import ConnectionLost, NotLeading, OtherServer, Unreachable
-from catalog.rpc.request import Answerer, Handlers, Request
-from catalog.store.query import Consistency
+from catalog.rpc.request import Answerer, Consistency, Handlers, Request
 from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
 

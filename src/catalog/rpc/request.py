@@ -21,12 +21,24 @@ import enum
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from types import NoneType
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeVar, get_args, get_origin
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    Generic,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    get_args,
+    get_origin,
+)
 
 from attrs import field, frozen
 
 from catalog.errors import PermissionDenied
-from catalog.limits import check_optional_name
+from catalog.limits import (
+    check_optional_name,
+)
 from catalog.rpc.needs import UNRESTRICTED, WRITE_FEATURE, Caller, Need, Needs
 
 T = TypeVar("T")
@@ -47,6 +59,16 @@ class Answerer(enum.Enum):
     """The Raft leader; the other servers forward the request to it."""
     WAN = "wan"
     """A server that is a member of the WAN gossip pool."""
+
+
+class Consistency(enum.Enum):
+    """The consistency mode of a read."""
+
+    DEFAULT = "default"
+    """Linearizable: the result contains every write that was acknowledged before the request was
+    sent. This is also what Consul calls `consistent`."""
+    STALE = "stale"
+    """Any server answers at once; its replica may be behind, and the result says by how much."""
 
 
 @frozen

@@ -38,7 +38,7 @@ from catalog.rpc.frames import (
 )
 from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
 from catalog.rpc.workers import Workers
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from quorumkit.errors import first_error
 from quorumkit.listeners import plain_host
 
@@ -285,7 +285,9 @@ class Calls:
             self._admit(call.id, scope, waits=leaves or request.patience > 0)
             self._under_way[call.id] = scope
             if call.accepts_partial and isinstance(request, Streaming):
-                request = replaced(request, push=partial(self._send, Partial, call.id, request))
+                request = evolve_unchecked(
+                    request, push=partial(self._send, Partial, call.id, request)
+                )
             result = await self._answer_request(request, no_forward=call.no_forward)
             await self._send(Result, call.id, request, result)
         except Exception as error:  # noqa: BLE001 - the caller gets any error

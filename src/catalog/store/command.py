@@ -19,7 +19,7 @@ from attrs import frozen
 
 from catalog.errors import Refused
 from catalog.rpc.needs import WRITE, Caller, Need
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store
@@ -173,4 +173,6 @@ class Applied:
         """See `Caller.visible`."""
         if self.value is None and not self.parts:
             return self
-        return replaced(self, value=caller.visible(self.value), parts=caller.visible(self.parts))
+        return evolve_unchecked(
+            self, value=caller.visible(self.value), parts=caller.visible(self.parts)
+        )

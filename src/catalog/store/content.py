@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 from attrs import Factory, define
 
 from catalog.store.changes import RowChange
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store
@@ -197,13 +197,13 @@ def net_changes(edits: Iterable[Edit]) -> dict[Any, tuple[Any, Any]]:
 def written(new: Row, old: Any, index: int) -> Row:
     """Return a row as the entry at `index` writes it in place of `old`, which may be `None`."""
     created = index if old is None else getattr(old, "create_index", index)
-    return replaced(new, create_index=created, modify_index=index)
+    return evolve_unchecked(new, create_index=created, modify_index=index)
 
 
 def rebased(row: Row, index: int) -> Row:
     """Return a row of a snapshot as the entry at `index` restores it."""
     created = min(getattr(row, "create_index", index), index)
-    return replaced(row, create_index=created, modify_index=index)
+    return evolve_unchecked(row, create_index=created, modify_index=index)
 
 
 def in_parts(rows: Sequence[Row], size: int) -> Iterable[tuple[Row, ...]]:

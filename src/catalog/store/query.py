@@ -1,12 +1,11 @@
 """Queries: the requests that read the store. Servers answer them from their replicas.
 
-Each read has the same options (`Read`): how current the result must be, and whether to wait for a
+Each query has the same options: how current the result must be, and whether to wait for a
 change. Each result has the same form (`Reply`): the value, the index to wait after, and its age.
 """
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic
 
@@ -19,24 +18,14 @@ from catalog.limits import (
     seconds,
 )
 from catalog.rpc.needs import READ, Caller, Need, Needs
-from catalog.rpc.request import Blocking, Request, T_co, result_type_of
-from catalog.unchecked import replaced
+from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store
 
 WAIT_SECONDS_MAX: Final = 600.0
 """The longest time for which a request may wait for a change, as in Consul."""
-
-
-class Consistency(enum.Enum):
-    """The consistency mode of a read."""
-
-    DEFAULT = "default"
-    """Linearizable: the result contains every write that was acknowledged before the request was
-    sent. This is also what Consul calls `consistent`."""
-    STALE = "stale"
-    """Any server answers at once; its replica may be behind, and the result says by how much."""
 
 
 @frozen
@@ -60,12 +49,18 @@ class Reply(Generic[T_co]):
         value = caller.visible(self.value)
         if value is self.value and not caller.filtered:
             return self
-        return replaced(self, value=value, filtered=self.filtered or caller.filtered)
+        return evolve_unchecked(self, value=value, filtered=self.filtered or caller.filtered)
 
 
 @frozen
-class Read(Blocking, Request[Reply[T_co]]):
-    """The options of all reads."""
+class Query(Blocking, Request[Reply[T_co]]):
+    """The base class of queries: frozen attrs classes with a `run` method.
+
+    `T_co` is the type of the result. The store notes which rows `run` reads. So it knows the index
+    of the result, and for which changes a reader with `after` must wait.
+    """
+
+    NEEDS: ClassVar[Needs] = lambda query, server: query.needs(server.db)
 
     consistency: Consistency = field(
         default=Consistency.DEFAULT, kw_only=True, validator=instance_of(Consistency)
@@ -78,17 +73,6 @@ class Read(Blocking, Request[Reply[T_co]]):
         default=WAIT_SECONDS_MAX, kw_only=True, converter=seconds, validator=check_interval
     )
     """Wait no longer than this (seconds); then the result is the state as it is."""
-
-
-@frozen
-class Query(Read[T_co]):
-    """The base class of queries: frozen attrs classes with a `run` method.
-
-    `T_co` is the type of the result. The store notes which rows `run` reads. So it knows the index
-    of the result, and for which changes a reader with `after` must wait.
-    """
-
-    NEEDS: ClassVar[Needs] = lambda query, server: query.needs(server.db)
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)

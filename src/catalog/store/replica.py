@@ -20,15 +20,15 @@ import trio
 
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
-from catalog.rpc.request import Handlers, answers, handlers_of
+from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.content import PREFIX, Topic
-from catalog.store.query import Consistency, Query, Reply
+from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
 from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
 from quorum import NotLeader, ProposalError, QuorumError, Server
 
@@ -229,7 +229,7 @@ class Replica:
                     await self.store.wait_change(topic_of(request))
                     news = self.news(request, request.after)
             news = self.news(request, request.after)
-        return replaced(news, held=trio.current_time() - begun)
+        return evolve_unchecked(news, held=trio.current_time() - begun)
 
 
 def topic_of(request: Follow | FollowKeys) -> Topic:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import field, frozen
 
 from catalog.store.command import Applied, Command, Refusal
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store
@@ -115,7 +115,7 @@ class Transaction(Compound):
                     db.applied,
                     part.refusal,
                     f"{step}: {part.detail}; nothing of the transaction was done",
-                    tuple(replaced(one, value=None) for one in parts),
+                    tuple(evolve_unchecked(one, value=None) for one in parts),
                 )
         return Applied(db.applied, parts=parts)
 

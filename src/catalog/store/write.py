@@ -28,7 +28,7 @@ from catalog.rpc.needs import Need
 from catalog.rpc.request import Answerer, Handler, Request, request
 from catalog.store.command import Applied, Command, Refusal, refusal_code
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
 
@@ -63,7 +63,7 @@ class CommandFormat(Format):
         if validate and not 0 < len(parts) <= BATCH_COMMANDS_MAX:  # before the work for each
             raise ValueError(f"{len(parts)} {kind.FIELD}; a {tag} has 1 to {BATCH_COMMANDS_MAX}")
         commands = tuple([self._single(pop_tag(one), one, validate=validate) for one in parts])
-        return replaced(object.__new__(kind), **{kind.FIELD: commands})
+        return evolve_unchecked(object.__new__(kind), **{kind.FIELD: commands})
 
     def _single(self, tag: str, plain: Any, *, validate: bool) -> Command[Any]:
         kind = self._kinds.get(tag)
@@ -164,9 +164,9 @@ class Write(Request[Applied]):
             raise next(one for one in denials if one is not None)
         if isinstance(command, Batch) and not all(denials):
             rest = [one for one, error in zip(command.commands, denials, strict=True) if not error]
-            done = await handler(replaced(self, entry=Write(Batch(rest)).entry))
+            done = await handler(evolve_unchecked(self, entry=Write(Batch(rest)).entry))
         # If the rest was refused as a whole, it has no parts.
-        answers, otherwise = iter(done.parts), replaced(done, parts=())
+        answers, otherwise = iter(done.parts), evolve_unchecked(done, parts=())
         parts = tuple(
             next(answers, otherwise)
             if error is None

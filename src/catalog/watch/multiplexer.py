@@ -18,7 +18,7 @@ from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavai
 from catalog.limits import DURATION_SECONDS_MAX
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Ask
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
 from quorumkit.errors import first_error
 
@@ -205,7 +205,7 @@ class Session:
         async def push(result: object) -> None:
             self._take(unpacked(result), asked)
 
-        self._take(await self._ask(replaced(request, push=push)), asked)
+        self._take(await self._ask(evolve_unchecked(request, push=push)), asked)
 
     def _take(self, answer: FollowedNews, asked: float) -> None:
         if not answer.known:

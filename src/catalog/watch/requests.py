@@ -21,7 +21,7 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import FILTERED, READ, Caller, Need, need
 from catalog.rpc.request import Blocking, Push, Request, Streaming, request
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 
 @frozen
@@ -126,7 +126,7 @@ class FollowedNews:
             for number, one in follows
             if (error := caller.denial(one, type(one).NEEDS(one, None)))
         }
-        return replaced(
+        return evolve_unchecked(
             self,
             services=tuple(one for one in self.services if one[0] not in denied),
             prefixes=tuple(one for one in self.prefixes if one[0] not in denied),

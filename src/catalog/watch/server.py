@@ -14,7 +14,7 @@ from catalog.errors import Busy
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.request import PUSHES_MAX, answers
 from catalog.store.replica import Replica, topic_of
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, News
 from quorumkit.wakeup import Wakeup
 
@@ -89,7 +89,7 @@ class Subscriptions:
         for number, one in added.items():
             self._add(client, number, one)
         news = await self._poll(client, request, begun) if request.poll else FollowedNews()
-        return replaced(news, session=session) if first else news
+        return evolve_unchecked(news, session=session) if first else news
 
     async def _poll(self, client: Client, request: FollowMany, begun: float) -> FollowedNews:
         """Push changes until the time or a limit is reached, and return the last ones."""

@@ -13,7 +13,7 @@ from catalog.cluster.operator import AddServer, Health, Peers, RemovePeer, Trans
 from catalog.cluster.requests import ForceLeave
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.services.queries import Nodes
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 
 PATIENCE = 40.0
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)

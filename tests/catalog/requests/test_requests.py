@@ -116,9 +116,9 @@ from catalog.features.sessions.table import GetSession, RenewSession, Sessions
 from catalog.features.sessions.values import Session
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import WRITE, Need
-from catalog.rpc.request import Request
+from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Applied, Refusal
-from catalog.store.query import Consistency, Reply
+from catalog.store.query import Reply
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News

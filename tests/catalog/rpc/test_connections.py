@@ -22,7 +22,7 @@ from catalog.rpc.frames import MAGIC, Call, Cancel, Failure, FrameReader, Hello,
 from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
 from catalog.store.query import Reply
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import FollowedNews, FollowMany
 from tests.catalog.standard import REQUESTS
 
@@ -389,7 +389,7 @@ async def test_partial_results_arrive_in_order_and_are_limited(address):
     async with open_connections(cluster="c", name="") as connections:
         call = partial(connections.call, address, patience=30)
         assert not (await call(FollowMany("a", 3))).known
-        assert not (await call(replaced(FollowMany("a", PUSHES_MAX), push=push))).known
+        assert not (await call(evolve_unchecked(FollowMany("a", PUSHES_MAX), push=push))).known
         assert list(range(PUSHES_MAX)) == seen
         with pytest.raises(ConnectionLost):
-            await call(replaced(FollowMany("a", PUSHES_MAX + 1), push=push))
+            await call(evolve_unchecked(FollowMany("a", PUSHES_MAX + 1), push=push))

@@ -21,8 +21,8 @@ from catalog.rpc.forward import (
     ServerRoute,
     shuffled,
 )
+from catalog.rpc.request import Consistency
 from catalog.store.command import Applied
-from catalog.store.query import Consistency
 from catalog.store.write import Write
 
 WRITE = Write(PutKey("k", b"v"))

@@ -13,7 +13,7 @@ from catalog.features.kv.commands import PutKey
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import Node, Service
 from catalog.store.changes import ChangeKind
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from catalog.watch import server as subscriptions
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Multiplexer
@@ -168,7 +168,7 @@ async def test_a_lost_answer_loses_no_change(replica, nursery, autojump_clock):
     lost = []
 
     async def ask(request):
-        request = replaced(request, push=None)
+        request = evolve_unchecked(request, push=None)
         answer = await replica(request)
         if web.known and answer.services and not lost:
             lost.append(answer)
@@ -189,7 +189,7 @@ async def test_a_change_that_could_not_be_pushed_in_time_is_returned(replica, au
     """The connection of a slow client has no room until the poll ends."""
     full, _unread = trio.open_memory_channel[object](0)
     request = FollowMany("slow", 1, ((7, Follow("web", None)),), wait=5)
-    answer = await replica(replaced(request, push=full.send))
+    answer = await replica(evolve_unchecked(request, push=full.send))
 
     assert [7] == [number for number, _ in answer.services]
 

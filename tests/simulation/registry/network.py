@@ -27,7 +27,7 @@ from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
 from catalog.rpc.request import Push, Request, Streaming
 from catalog.rpc.serving import Dispatch
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
@@ -323,7 +323,7 @@ class Connections(connections.Connections):
             if is_public(address) is not self._wan:
                 raise Unreachable("its handshake names another pool")
             try:
-                received = replaced(request, push=push) if push else request
+                received = evolve_unchecked(request, push=push) if push else request
                 return await handler(received, no_forward=no_forward)
             except Exception as error:
                 raise raised(*fault_of(error)) from error

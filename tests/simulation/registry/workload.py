@@ -26,7 +26,7 @@ from catalog.features.services.checks import TtlCheck
 from catalog.features.services.values import Change, Service, View
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 from catalog.store.write import Write
 from catalog.watch.subscriptions import KeySubscription, Subscription
 from quorum.testing.simulation.linearizability import Operation

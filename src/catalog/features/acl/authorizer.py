@@ -34,7 +34,7 @@ from catalog.features.queries.requests import ExecuteQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 
@@ -70,7 +70,7 @@ class Authorizer:
         self._tokens = tokens
         rules = Rule("agent", WRITE, node.name), Rule("node", READ, prefix=True)
         self._recovery = Holder(
-            replaced(ANONYMOUS, accessor="agent-recovery"),
+            evolve_unchecked(ANONYMOUS, accessor="agent-recovery"),
             Permissions([("agent recovery", rules)], Access.DENY),
         )
         self._reported: set[str] = set()
@@ -88,7 +88,7 @@ class Authorizer:
             caller.holder = await self._holder(request, fresh=True)
             parts = request.parts(place)
         denials = [caller.denial(*part) for part in parts]
-        asked = replaced(request, caller=caller)
+        asked = evolve_unchecked(request, caller=caller)
         if any(denials):
             return await asked.answer_denied(
                 denials, partial(self._execute, handler, place, caller)
@@ -100,7 +100,7 @@ class Authorizer:
     ) -> Any:
         """Answer a permitted request, without the parts that the caller may not read."""
         if isinstance(request, Streaming) and request.push is not None:
-            request = replaced(request, push=partial(self._push, caller, request.push))
+            request = evolve_unchecked(request, push=partial(self._push, caller, request.push))
         waits = bool(request.patience and request.REPEATABLE)
         result = await (self._wait(handler, request) if waits else handler(request))
         if waits or request.ANSWERER is Answerer.SERVER:
@@ -111,7 +111,7 @@ class Authorizer:
                         raise error
             if caller.holder is not before and caller.asked and not isinstance(request, Streaming):
                 caller.hidden = None  # the handler has filtered by the earlier permissions
-                result = await handler(replaced(request, wait=INTERVAL_SECONDS_MIN))
+                result = await handler(evolve_unchecked(request, wait=INTERVAL_SECONDS_MIN))
         if isinstance(request, ExecuteQuery) and result.value and result.value.query.token:
             caller.holder = await self._resolver().find(result.value.query.token)
         return caller.visible(result)
@@ -242,9 +242,11 @@ class CheckedCaller(Caller):
             if need.name or need.below or need.resource not in ("agent", "feature"):
                 named.append(need)
             elif need.resource == "agent":
-                named.append(replaced(need, name=self.agent))
+                named.append(evolve_unchecked(need, name=self.agent))
             else:
-                named.append(replaced(need, name=self._authorizer.features.get(type(subject), "")))
+                named.append(
+                    evolve_unchecked(need, name=self._authorizer.features.get(type(subject), ""))
+                )
         return named
 
 

@@ -20,9 +20,8 @@ from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disable
 from catalog.features.acl.tables import SetToken
 from catalog.features.acl.values import Token
 from catalog.rpc.needs import OPEN, Caller
-from catalog.rpc.request import Answerer, Handler, Request, handlers_of
-from catalog.store.query import Consistency
-from catalog.unchecked import replaced
+from catalog.rpc.request import Answerer, Consistency, Handler, Request, handlers_of
+from catalog.unchecked import evolve_unchecked
 
 
 class AccessControl(Guard):
@@ -131,5 +130,5 @@ class ServerGuard(Guard):
             case ChangeAccess(SetToken(Token(local=True))):
                 raise ValueError(f"local tokens exist only in {self._primary}; nothing changed")
             case ResolveToken(valid_in="") | Authorize(valid_in=""):
-                request = replaced(request, valid_in=self._server.node.config.datacenter)
-        return await self._server.node.relay(replaced(request, datacenter=self._primary))
+                request = evolve_unchecked(request, valid_in=self._server.node.config.datacenter)
+        return await self._server.node.relay(evolve_unchecked(request, datacenter=self._primary))

@@ -8,7 +8,7 @@ from typing import TypeVar
 from catalog.client import Registry, Scoped
 from catalog.features.acl.control import AccessControl
 from catalog.rpc.request import Request
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 
@@ -26,7 +26,9 @@ class ForDns(Scoped):
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`."""
         token = self._access.tokens.dns
-        answer: T = await self._inner.ask(replaced(request, acl_token=token) if token else request)
+        answer: T = await self._inner.ask(
+            evolve_unchecked(request, acl_token=token) if token else request
+        )
         if not self._warned and (
             (self._access.denies and not token) or getattr(answer, "filtered", False)
         ):

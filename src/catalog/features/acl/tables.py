@@ -27,7 +27,7 @@ from catalog.limits import (
     check_index,
     check_name,
 )
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -152,7 +152,7 @@ class SetRole(_Change):
         tables = AccessTables(db)
         _check_row(tables.roles(), self.role, self.cas)
         policies = _linked(tables.policies(), self.role.policies, "policy")
-        db[ROLE_TABLE].put(replaced(self.role, policies=policies))
+        db[ROLE_TABLE].put(evolve_unchecked(self.role, policies=policies))
 
 
 @frozen
@@ -220,7 +220,7 @@ class BootstrapAccess(_Change):
         last = AccessTables(db).bootstrap
         if last and self.reset != last:
             raise Refuse(f"ACL bootstrap no longer allowed (reset index: {last})", Refusal.CONFLICT)
-        _set_token(db, replaced(self.token, policies=(MANAGEMENT.id,)), cas=0)
+        _set_token(db, evolve_unchecked(self.token, policies=(MANAGEMENT.id,)), cas=0)
         db[BOOTSTRAP_TABLE].delete()  # so that the new row has its own `create_index`
         db[BOOTSTRAP_TABLE].put(LastBootstrap(self.token.accessor))
 
@@ -245,7 +245,7 @@ def _set_token(db: Store, new: Token, cas: int | None) -> None:
         )
     policies = _linked(tables.policies(), new.policies, "policy")
     roles = _linked(tables.roles(), new.roles, "role")
-    db[TOKEN_TABLE].put(replaced(new, policies=policies, roles=roles))
+    db[TOKEN_TABLE].put(evolve_unchecked(new, policies=policies, roles=roles))
 
 
 def _selected(rows: Iterable[Named], wanted: str) -> tuple[Named, ...]:

@@ -22,7 +22,7 @@ from catalog.limits import (
     strings,
 )
 from catalog.rpc.needs import HIDDEN, WRITE, Access, Caller, Need
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 EVERYWHERE: Final = "*"
 """Stands for all data centres in `ResolveToken.valid_in`."""
@@ -108,7 +108,7 @@ def _policy(id: str, name: str, rules: tuple[Rule, ...], datacenters: tuple[str,
     """Return a policy that is made of rules; nothing is parsed."""
     usual = Policy(MANAGEMENT_ID, "x", rules=rules)
     text = "\n".join(map(str, rules))
-    return replaced(usual, id=id, name=name, text=text, datacenters=datacenters)
+    return evolve_unchecked(usual, id=id, name=name, text=text, datacenters=datacenters)
 
 
 def _everything(id: str, name: str, description: str, access: Access) -> Policy:
@@ -116,7 +116,7 @@ def _everything(id: str, name: str, description: str, access: Access) -> Policy:
         *(Rule(resource, access, prefix=True) for resource in NAMED),
         *(Rule(resource, access) for resource in UNNAMED),
     )
-    return replaced(_policy(id, name, rules, ()), description=description)
+    return evolve_unchecked(_policy(id, name, rules, ()), description=description)
 
 
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
@@ -181,7 +181,7 @@ class Token:
     def visible_to(self, caller: Caller) -> Token:
         """Show the secret to its holder, and to those who may write tokens."""
         shown = self.accessor == caller.accessor or caller.may(Need("acl", WRITE))
-        return self if shown else replaced(self, secret=HIDDEN)
+        return self if shown else evolve_unchecked(self, secret=HIDDEN)
 
 
 ANONYMOUS: Final = Token(f"{RESERVED}02", "anonymous", "Anonymous Token")
@@ -199,7 +199,7 @@ class ResolvedToken:
 
     def visible_to(self, caller: Caller) -> ResolvedToken:
         """See `Caller.visible`."""
-        return replaced(self, token=self.token.visible_to(caller))
+        return evolve_unchecked(self, token=self.token.visible_to(caller))
 
 
 # Commands. Each is a log entry of its own, never a part of a batch or a transaction.

@@ -19,7 +19,7 @@ from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import FILTERED, WRITE, Caller, need
 from catalog.rpc.request import Answerer, Blocking, Request, request
 from catalog.store.query import WAIT_SECONDS_MAX
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""
@@ -97,7 +97,7 @@ class EventList:
 
     def visible_to(self, caller: Caller) -> EventList:
         """See `Caller.visible`."""
-        return replaced(self, events=caller.visible(self.events))
+        return evolve_unchecked(self, events=caller.visible(self.events))
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)

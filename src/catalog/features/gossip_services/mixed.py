@@ -14,8 +14,7 @@ import trio
 from catalog.errors import CatalogError
 from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.services.queries import Lookup
-from catalog.rpc.request import Ask
-from catalog.store.query import Consistency
+from catalog.rpc.request import Ask, Consistency
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Receiver, Request, Transport
 from catalog.watch.requests import Follow, News
 

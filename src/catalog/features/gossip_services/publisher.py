@@ -14,7 +14,7 @@ from catalog.features.gossip_services.view import PREFIX, GossipView, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
 from catalog.rpc.codec import dumps
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 
@@ -47,7 +47,7 @@ class RecordPublisher:
         if not self.serverless and service.replication != GOSSIP:
             return service
         self._view.check_allowed(service.name)
-        return replaced(service, replication=GOSSIP)
+        return evolve_unchecked(service, replication=GOSSIP)
 
     async def publish(self, key: str) -> int | None:
         """Publish a registration that has just changed.
@@ -122,13 +122,15 @@ class RecordPublisher:
         if service is None:
             return None
         # Defaults take no space; the reader restores the ID and the replication.
-        bare = replaced(service, id=service.name, checks=(), replication=RAFT)
+        bare = evolve_unchecked(service, id=service.name, checks=(), replication=RAFT)
         return dumps(Published(bare, _states(known[key], chars), _states(known[NODE], chars)))
 
 
 def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:
     return tuple(
-        replaced(state, output=_short(state.output, chars), notes=_short(state.notes, chars))
+        evolve_unchecked(
+            state, output=_short(state.output, chars), notes=_short(state.notes, chars)
+        )
         for state in registration.states.values()
     )
 

@@ -22,9 +22,9 @@ from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, G
 from catalog.features.services.queries import Lookup, ServiceQuery, Services
 from catalog.features.services.values import GOSSIP, RAFT
 from catalog.rpc.codec import unpacked
-from catalog.rpc.request import Handler
-from catalog.store.query import Consistency, Reply
-from catalog.unchecked import replaced
+from catalog.rpc.request import Consistency, Handler
+from catalog.store.query import Reply
+from catalog.unchecked import evolve_unchecked
 
 READS: Final = (*FINDERS, GossipServices)
 
@@ -68,11 +68,11 @@ class MergedReads:
                 if request.after is None and not view.indexes:
                     return await self._servers(request)  # the usual case, without any extra cost
                 with view.until_change(topic):
-                    return await self._servers(replaced(request, replication=RAFT))
+                    return await self._servers(evolve_unchecked(request, replication=RAFT))
             except Unavailable:
                 if topic not in view.indexes:  # else its first instance has arrived meanwhile
                     raise
-        now = replaced(request, after=None)
+        now = evolve_unchecked(request, after=None)
         raft = await self._raft(now)
         with view.until_change(topic):
             reply = await self._merged(now, raft)
@@ -89,12 +89,16 @@ class MergedReads:
         if type(request) is GossipServices and not self._view.by_name:
             return self._find(request)  # there is nothing to protect
         caller = await self._guard.caller(request)
-        local = self._find(replaced(request, caller=caller)).visible_to(caller)
+        local = self._find(evolve_unchecked(request, caller=caller)).visible_to(caller)
         index = raft.index + local.index
         value = union(raft.value, local.value, near=getattr(request, "near", ""))
         if isinstance(request, Lookup):
-            value = replaced(value.select(healthy=request.healthy, tag=request.tag), index=index)
-        return replaced(raft, value=value, index=index, filtered=raft.filtered or local.filtered)
+            value = evolve_unchecked(
+                value.select(healthy=request.healthy, tag=request.tag), index=index
+            )
+        return evolve_unchecked(
+            raft, value=value, index=index, filtered=raft.filtered or local.filtered
+        )
 
     def _find(self, request: ServiceQuery[Any]) -> Reply[Any]:
         view = self._view
@@ -119,7 +123,7 @@ class MergedReads:
             self._nursery.start_soon(self._wait_available, request)
         now = trio.current_time()
         then, last = self._remembered.get(_key_of(request), (now, NOTHING))
-        return replaced(last, age=last.age + now - then, known_leader=False, cached=True)
+        return evolve_unchecked(last, age=last.age + now - then, known_leader=False, cached=True)
 
     async def _wait_raft(self, request: ServiceQuery[Any], after: int | None) -> Reply[Any]:
         """Return the servers' part once they answer with an index above `after`."""
@@ -127,7 +131,7 @@ class MergedReads:
             await trio.sleep_forever()
         while True:
             with suppress(Unavailable):
-                return await self._ask(replaced(request, after=after))
+                return await self._ask(evolve_unchecked(request, after=after))
             await trio.sleep(SERVERS_SECONDS)
 
     async def _wait_available(self, request: Lookup) -> None:
@@ -137,8 +141,10 @@ class MergedReads:
 
     async def _ask(self, request: ServiceQuery[Any]) -> Reply[Any]:
         if isinstance(request, Lookup):  # so that one remembered answer serves all lookups
-            request = replaced(request, healthy=False, tag=None)
-        reply: Reply[Any] = unpacked(await self._servers(replaced(request, replication=RAFT)))
+            request = evolve_unchecked(request, healthy=False, tag=None)
+        reply: Reply[Any] = unpacked(
+            await self._servers(evolve_unchecked(request, replication=RAFT))
+        )
         if isinstance(request, Lookup):
             key = _key_of(request)
             self._remembered.pop(key, None)

@@ -9,7 +9,7 @@ from catalog.features.gossip_services.view import GossipView
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, ServiceQuery, Services
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance, NodeCheck, NodeView, View
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 Tags: TypeAlias = dict[str, tuple[str, ...]]
 
@@ -32,7 +32,7 @@ def _services(view: GossipView, read: Services) -> Tags:
 
 def _nodes(view: GossipView, read: Nodes) -> tuple[NodeView, ...]:
     found = (one for one in view.nodes() if has_meta(one.node, read.node_meta))
-    return tuple(one if read.instances else replaced(one, instances=()) for one in found)
+    return tuple(one if read.instances else evolve_unchecked(one, instances=()) for one in found)
 
 
 def _checks(view: GossipView, read: Checks) -> tuple[NodeCheck, ...]:
@@ -67,7 +67,9 @@ def union(raft: Any, gossip: Any, *, near: str = "") -> Any:
         case dict():
             return _tags((*raft.items(), *gossip.items()))
         case View() | NodeView():
-            return replaced(raft, instances=union(raft.instances, gossip.instances, near=near))
+            return evolve_unchecked(
+                raft, instances=union(raft.instances, gossip.instances, near=near)
+            )
         case tuple():
             found = {_key(one): one for one in raft}
             found |= {_key(one): union(found.get(_key(one)), one) for one in gossip}

@@ -22,7 +22,7 @@ from catalog.config.agent import AgentConfig
 from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
 from catalog.rpc.codec import loads
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 
@@ -149,7 +149,7 @@ class GossipView:
         except ValueError as error:
             log.warning("ignoring the record %r of agent %r: %s", key, node.name, error)
             return None
-        service = replaced(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
+        service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
         return Instance(node, service, ALIVE, one.checks, 0, 0, one.node_checks)
 
     def _replace(self, old: Instance | None, new: Instance | None) -> Instance | None:
@@ -167,8 +167,8 @@ class GossipView:
             del self.by_name[names[0]][old.key]
         if new is not None:
             created = index if old is None else old.create_index
-            service = replaced(new.service, create_index=created, modify_index=index)
-            new = replaced(new, service=service, create_index=created, modify_index=index)
+            service = evolve_unchecked(new.service, create_index=created, modify_index=index)
+            new = evolve_unchecked(new, service=service, create_index=created, modify_index=index)
             self.by_name.setdefault(names[-1], {})[new.key] = new
             self._vacant.pop(names[-1], None)
         if not self.by_name[names[0]]:

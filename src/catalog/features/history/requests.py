@@ -26,8 +26,7 @@ from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.values import Session
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
 from catalog.rpc.needs import FILTERED, WRITE, need
-from catalog.rpc.request import Answerer, Request, request
-from catalog.store.query import Consistency
+from catalog.rpc.request import Answerer, Consistency, Request, request
 
 if TYPE_CHECKING:
     from catalog import Store

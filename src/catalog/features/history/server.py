@@ -23,7 +23,7 @@ from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.rpc.request import answers
 from catalog.store.replica import Replica
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 LOOK_SECONDS: Final = 1.0
 """Interval at which the leader compares its configuration and its clock with the history."""
@@ -60,7 +60,7 @@ class HistoryServer(Part):
         if (
             timeline.leader is None
             or timeline.leader_term != server.term
-            or replaced(timeline.leader, time_ms=record.time_ms) != record
+            or evolve_unchecked(timeline.leader, time_ms=record.time_ms) != record
             or abs(offset - self._clock_offset) > CLOCK_STEP_SECONDS
         ):
             await self._replica.propose(record)
@@ -74,7 +74,7 @@ class HistoryServer(Part):
         db, node = self._replica.store, request.node
         if db[SERVICE_TABLE].bare_node(node) is None:
             return False
-        problems = tuple(replaced(one, node=node, service="") for one in request.problems)
+        problems = tuple(evolve_unchecked(one, node=node, service="") for one in request.problems)
         record = RecordAgent(node, request.started_ms, problems)
         if db[TIMELINE].agents.get(node) != record:
             await self._replica.propose(record)

@@ -32,7 +32,7 @@ from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
 from catalog.features.sessions.values import Session
 from catalog.store.transactions import parts_of
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -258,10 +258,10 @@ class Timeline(Content[HistoryEvent]):
             for at in range(len(events) - 1, -1, -1):
                 if events[at].term < term:
                     break
-                events[at] = replaced(events[at], time_ms=events[at].time_ms + shift)
+                events[at] = evolve_unchecked(events[at], time_ms=events[at].time_ms + shift)
         for key, event in self.acquired.items():
             if event.term >= term:
-                self.acquired[key] = replaced(event, time_ms=event.time_ms + shift)
+                self.acquired[key] = evolve_unchecked(event, time_ms=event.time_ms + shift)
 
     def agent_reported(self, new: RecordAgent) -> None:
         """Record the restart of an agent, and its new and resolved problems."""

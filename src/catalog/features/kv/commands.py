@@ -28,7 +28,7 @@ from catalog.limits import (
     check_value,
 )
 from catalog.rpc.needs import READ, WRITE, Need
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -263,4 +263,4 @@ class ExpectAbsent(Command[None]):
 
 
 def _without_value(entry: KeyValue) -> KeyValue:
-    return replaced(entry, value=b"")
+    return evolve_unchecked(entry, value=b"")

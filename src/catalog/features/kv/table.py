@@ -27,7 +27,7 @@ from attrs import frozen
 from catalog import BaseTable, ChangeKind, Content, RowChange
 from catalog.features.kv.values import KeyDelta, KeyValue
 from catalog.store.content import KEY, PREFIX, Edit, Group, Groups, in_parts, net_changes, rebased
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -346,7 +346,7 @@ class KeyTable(Content[KeyValue]):
         for key, entry in self._entries.items():
             used = previous._entries[key].lock_index if key in previous._entries else highest
             lock = entry.lock_index if used < entry.lock_index else used + bool(used)
-            self._entries[key] = replaced(rebased(entry, index), lock_index=lock)
+            self._entries[key] = evolve_unchecked(rebased(entry, index), lock_index=lock)
         self._tombstones.clear()
         self.swept_index, self.swept_lock, self._recent_from = index, highest, index
         return self

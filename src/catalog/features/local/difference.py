@@ -30,7 +30,7 @@ from catalog.features.services.commands import (
 from catalog.features.services.reconcile import ALIVE, SERVERS
 from catalog.features.services.values import CheckState, NodeView, Service
 from catalog.store.command import Command
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 
 @frozen
@@ -130,7 +130,9 @@ def _registered(
             if state.status != status or ((outputs or not output) and state.output != output):
                 yield SetCheck(node, check_id, state.status, state.output)
         elif before is None or state != (
-            before if outputs or not before.output else replaced(before, output=state.output)
+            before
+            if outputs or not before.output
+            else evolve_unchecked(before, output=state.output)
         ):
             yield RegisterCheck(node, state, key)
 
@@ -142,4 +144,4 @@ def _for_catalog(service: Service | None, theirs: Stored | None) -> Service | No
         return service
     if theirs is None or theirs.service is None:
         return service
-    return replaced(service, tags=theirs.service.tags)
+    return evolve_unchecked(service, tags=theirs.service.tags)

@@ -16,7 +16,7 @@ from attrs import define, field
 from catalog.features.services.checks import Check, Probe, Status, TtlCheck
 from catalog.features.services.values import CheckState
 from catalog.limits import clip
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 REMINDER_SECONDS = 30.0
 """The shortest time between two log lines about a check whose status has not changed."""
@@ -51,7 +51,7 @@ class CheckRun:
         """Replace the definition; the status stays until the next result."""
         new = CheckState.begin(self.state.id, check, service)
         self.check = check
-        self.state = replaced(new, status=self.state.status, output=self.state.output)
+        self.state = evolve_unchecked(new, status=self.state.status, output=self.state.output)
 
     def resume(self, status: Status, output: str, *, now: float) -> None:
         """Continue with the result from before the agent's restart."""
@@ -115,7 +115,7 @@ class CheckRun:
     def _set(self, status: Status, output: str, *, now: float) -> bool:
         before, explained = self.state.status, bool(self.state.output)
         if status is not before or output != self.state.output:
-            self.state = replaced(self.state, status=status, output=clip(output))
+            self.state = evolve_unchecked(self.state, status=status, output=clip(output))
         if status is not Status.CRITICAL:
             self._critical_since = inf
         elif before is not Status.CRITICAL:

@@ -24,7 +24,7 @@ from catalog.features.local.requests import LocalCheck
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog.features.services.values import GOSSIP, CheckState, Node, Service
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 
@@ -205,7 +205,7 @@ class LocalState:
         """Start or stop draining a service; raise `NotRegistered` if there is none."""
         found = self._registered(service_id)
         assert found.service is not None, "it is not the node"
-        found.service = replaced(found.service, terminating=terminating)
+        found.service = evolve_unchecked(found.service, terminating=terminating)
         self._note_change(service_id)
 
     # Checks.
@@ -401,7 +401,7 @@ class LocalState:
             return
         named = service.named_checks().items()
         rest = tuple(evolve(check, id=name) for name, check in named if name != check_id)
-        found.service = replaced(service, checks=rest)
+        found.service = evolve_unchecked(service, checks=rest)
 
     def _set_maintenance(self, found: Registration, state: CheckState | None) -> None:
         if found.maintenance is not None:

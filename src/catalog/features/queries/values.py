@@ -30,7 +30,7 @@ from catalog.limits import (
 )
 from catalog.patterns import check_pattern
 from catalog.rpc.needs import HIDDEN, WRITE, Caller, Need
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 
 @frozen
@@ -101,7 +101,7 @@ class PreparedQuery:
         if (self.name or self.is_template) and not caller.may_read("query", self.name):
             return None
         if self.token and not caller.may(Need("acl", WRITE)):
-            return replaced(self, token=HIDDEN)
+            return evolve_unchecked(self, token=HIDDEN)
         return self
 
 
@@ -121,5 +121,5 @@ class QueryResult:
 
     def visible_to(self, caller: Caller) -> QueryResult:
         """Always hide the query's token: the permissions here are its own, not the sender's."""
-        query = replaced(self.query, token=HIDDEN if self.query.token else "")
-        return replaced(self, query=query, instances=caller.visible(self.instances))
+        query = evolve_unchecked(self.query, token=HIDDEN if self.query.token else "")
+        return evolve_unchecked(self, query=query, instances=caller.visible(self.instances))

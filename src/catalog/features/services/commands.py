@@ -37,7 +37,7 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import WRITE, Need
 from catalog.store.content import written
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -72,7 +72,7 @@ class RegisterNode(Command[NodeView | None]):
         if view is None:
             table.put_node(NodeView(node, None, index, index))
         elif self.update and old != node:
-            table.put_node(replaced(view, node=node, modify_index=index))
+            table.put_node(evolve_unchecked(view, node=node, modify_index=index))
         return table.bare_node(name) if db.in_transaction else None
 
     def needs(self, db: Store) -> Iterable[Need]:
@@ -127,7 +127,7 @@ class RegisterService(Command[Instance | None]):
         old = new = record.instances.get(service.id)
         check_cas(self.cas, old and old.service, _SERVICE, service.id, self.node)
         if self.keep_checks and old is not None:
-            service = replaced(service, checks=old.service.checks)
+            service = evolve_unchecked(service, checks=old.service.checks)
         for check_id in service.named_checks():
             _require_free(record, check_id, service.id)
         checks = _checks_of(service, old, index)
@@ -136,7 +136,7 @@ class RegisterService(Command[Instance | None]):
             if old is not None and old.service == service:
                 service = old.service
             else:
-                service = replaced(service, create_index=created, modify_index=index)
+                service = evolve_unchecked(service, create_index=created, modify_index=index)
             new = Instance(view.node, service, view.health, checks, created, index, view.checks)
             db[SERVICE_TABLE].put(old, new)
         return new if db.in_transaction else None
@@ -174,7 +174,7 @@ def _clip_texts(state: CheckState) -> CheckState:
     if not isinstance(state, CheckState):
         return state  # the validator rejects it
     texts = {name: clip(getattr(state, name)) for name in ("output", "name", "notes")}
-    return replaced(state, **texts)
+    return evolve_unchecked(state, **texts)
 
 
 def _check_state(self: object, attribute: Attribute[Any], value: Any) -> None:
@@ -268,7 +268,9 @@ class SetCheck(Command[None]):
         if old is None:
             raise unknown_check(self.check_id, self.node)
         if old.status is not self.status or old.output != self.output:
-            state = replaced(old, status=self.status, output=self.output, modify_index=db.applied)
+            state = evolve_unchecked(
+                old, status=self.status, output=self.output, modify_index=db.applied
+            )
             db[SERVICE_TABLE].set_check(record, record.owners[old.id], old.id, state)
 
     def needs(self, db: Store) -> Iterable[Need]:
@@ -419,7 +421,7 @@ def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[Chec
         new = CheckState.begin(check_id, check, service.name, index)
         state = known.pop(check_id, new)
         if (state.name, state.notes, state.kind) != (new.name, new.notes, new.kind):
-            state = replaced(
+            state = evolve_unchecked(
                 state, name=new.name, notes=new.notes, kind=new.kind, modify_index=index
             )
         checks.append(state)

@@ -11,7 +11,7 @@ from typing import Final
 from attrs import evolve
 
 from catalog.features.services.checks import Check, HttpCheck, ScriptCheck
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
 
@@ -25,4 +25,4 @@ def public_check(check: Check) -> Check:
     """Return a check without a request's user, headers and body, or a script's arguments."""
     if isinstance(check, HttpCheck) and (check.headers or check.body or "@" in check.url):
         return evolve(check, url=public_url(check.url), headers={}, body="")
-    return replaced(check, args=check.args[:1]) if isinstance(check, ScriptCheck) else check
+    return evolve_unchecked(check, args=check.args[:1]) if isinstance(check, ScriptCheck) else check

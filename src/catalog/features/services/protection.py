@@ -41,14 +41,14 @@ NODES_MIN: Final = 2
 
 
 @define
-class Guard:
+class EvictionGuard:
     """Remembers recent failures, and decides whether evictions are frozen."""
 
     share: float
     """The share of all instances whose failure within one window freezes evictions."""
     window: float
     """The length of the window in seconds."""
-    frozen: bool = False
+    eviction_paused: bool = False
     _since: dict[str, float] = Factory(dict)
     """The time of each node's failure; `-inf`: before this leader's term."""
     _begun: float = inf
@@ -72,12 +72,12 @@ class Guard:
 
         """
         self._note(nodes, members, now)
-        begun = self._begun if self.frozen else now - self.window
+        begun = self._begun if self.eviction_paused else now - self.window
         recent = {name for name, since in self._since.items() if since >= begun}
         incident = self._is_incident(recent, nodes)
-        if incident != self.frozen:
-            self.frozen, self._begun = incident, begun
-        if not self.frozen:
+        if incident != self.eviction_paused:
+            self.eviction_paused, self._begun = incident, begun
+        if not self.eviction_paused:
             return tuple(operations)
         return tuple(
             instead

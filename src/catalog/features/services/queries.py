@@ -27,7 +27,7 @@ from catalog.limits import (
 )
 from catalog.rpc.needs import FILTERED
 from catalog.rpc.request import T_co, request
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -73,7 +73,9 @@ class Lookup(ServiceQuery[View]):
         """See `Query.run`."""
         view = db[SERVICE_TABLE].view(self.name, healthy=self.healthy).select(tag=self.tag)
         if self.node_meta or self.near:
-            return replaced(view, instances=arranged(db, view.instances, self.node_meta, self.near))
+            return evolve_unchecked(
+                view, instances=arranged(db, view.instances, self.node_meta, self.near)
+            )
         return view
 
 

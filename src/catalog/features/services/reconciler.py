@@ -16,7 +16,7 @@ from catalog import Part, RunningServer
 from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
 from catalog.cluster.members import KnownAgents
 from catalog.features.services.commands import DeregisterNode
-from catalog.features.services.protection import Guard
+from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import MemberView, node_of, reconcile
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import NodeView
@@ -34,7 +34,7 @@ class Reconciler(Part):
     _replica: Replica
     _agents: KnownAgents
     _interval: float
-    _guard: Guard | None = None
+    _guard: EvictionGuard | None = None
     """The protection against mass eviction, if it is enabled."""
     _begun: float = Factory(trio.current_time)
     _term: int = 0
@@ -45,7 +45,7 @@ class Reconciler(Part):
         """Return the part for a server."""
         config = server.node.config
         share, window = config.eviction_share, config.eviction_window
-        guard = None if share is None else Guard(share, window)
+        guard = None if share is None else EvictionGuard(share, window)
         return cls(server.replica, server.node.agents, config.reconcile_interval, guard)
 
     async def run(self) -> None:
@@ -82,12 +82,12 @@ class Reconciler(Part):
             return operations
         if self._term != self._replica.server.term:
             self._term = self._replica.server.term
-            self._guard = Guard(self._guard.share, self._guard.window)
-        frozen = self._guard.frozen
+            self._guard = EvictionGuard(self._guard.share, self._guard.window)
+        paused = self._guard.eviction_paused
         admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())
-        if frozen != self._guard.frozen:
+        if paused != self._guard.eviction_paused:
             log.warning(
-                "%s", "evictions resume" if frozen else "too many nodes failed: evictions freeze"
+                "%s", "evictions resume" if paused else "too many nodes failed: evictions pause"
             )
         return admitted
 

@@ -8,7 +8,7 @@ from attrs import Factory, define, frozen
 
 from catalog.features.services.values import CheckState, Instance, NodeCheck, NodeView, Service
 from catalog.store.content import Group
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 NODE = ""
 """The owner of checks that belong to the node, and not to a service."""
@@ -28,7 +28,7 @@ class NodeRecord:
     def joined(self) -> NodeView:
         """Return the node with its instances."""
         instances = tuple(self.instances[key] for key in sorted(self.instances))
-        return replaced(self.view, instances=instances)
+        return evolve_unchecked(self.view, instances=instances)
 
     def state(self, check_id: str) -> CheckState | None:
         """Return the state of a check of the node or of one of its services."""
@@ -100,7 +100,7 @@ class NodeRow:
             InstanceRow(one.service, one.checks, one.create_index, one.modify_index)
             for one in view.instances
         )
-        return cls(replaced(view, instances=()), index, tuple(rows))
+        return cls(evolve_unchecked(view, instances=()), index, tuple(rows))
 
 
 @frozen

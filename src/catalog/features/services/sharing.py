@@ -15,7 +15,7 @@ from attrs import Factory, define
 
 from catalog.features.services.records import InstanceRow, NodeRecord
 from catalog.features.services.values import CheckState, Instance, NodeView, Service
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 SHARED_MAX: Final = 65_536
 """The number of different values that are remembered."""
@@ -53,10 +53,10 @@ class Sharing:
     def _service(self, service: Service) -> Service:
         meta = self._values.setdefault(("meta", tuple(service.meta.items())), service.meta)
         shared = self._fields(service, "name", "address", "tags", "checks")
-        return replaced(service, meta=meta, **shared)
+        return evolve_unchecked(service, meta=meta, **shared)
 
     def _check(self, state: CheckState) -> CheckState:
-        return replaced(state, **self._fields(state, "name", "kind", "output"))
+        return evolve_unchecked(state, **self._fields(state, "name", "kind", "output"))
 
     def _fields(self, row: Service | CheckState, *names: str) -> dict[str, Any]:
         names += ("create_index", "modify_index")

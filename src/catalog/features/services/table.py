@@ -41,7 +41,7 @@ from catalog.features.services.values import (
 )
 from catalog.store.changes import ChangeLog
 from catalog.store.content import ALL, Edit, Group, Indexes, net_changes, rebased
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -168,7 +168,7 @@ class ServiceTable(Content[Instance]):
         record = self.records.get(name)
         self._change(name, record and record.view, view)
         for _, instance in sorted(record.instances.items()) if record else ():
-            updated = replaced(
+            updated = evolve_unchecked(
                 instance,
                 node=view.node,
                 node_health=view.health,
@@ -197,12 +197,12 @@ class ServiceTable(Content[Instance]):
         if owner != NODE:
             old = record.instances[owner]
             checks = with_check(old.checks, id, state)
-            self.put(old, replaced(old, checks=checks, modify_index=index))
+            self.put(old, evolve_unchecked(old, checks=checks, modify_index=index))
         elif id == GOSSIP_CHECK:
-            self.put_node(replaced(record.view, health=state, modify_index=index))
+            self.put_node(evolve_unchecked(record.view, health=state, modify_index=index))
         else:
             states = sorted(with_check(record.view.checks, id, state), key=lambda one: one.id)
-            self.put_node(replaced(record.view, checks=tuple(states), modify_index=index))
+            self.put_node(evolve_unchecked(record.view, checks=tuple(states), modify_index=index))
 
     def _change(self, key: str | tuple[str, str], old: Any, new: Any) -> None:
         self.record(key, old, new)

@@ -35,13 +35,13 @@ from catalog.limits import (
     check_service_id,
     check_tags,
     check_weight,
+    frozen_mapping,
     mapping_field,
-    sealed,
     strings,
 )
 from catalog.rpc.needs import WRITE, Caller, Need
 from catalog.store.changes import ChangeKind
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:
@@ -95,7 +95,7 @@ class Service:
     """The weights in DNS SRV records while the instance is passing, and while it has a warning."""
     tagged_addresses: Mapping[str, ServiceAddress] = field(
         factory=dict,
-        converter=sealed,
+        converter=frozen_mapping,
         validator=deep_mapping(instance_of(str), instance_of(ServiceAddress)),
         hash=False,
     )
@@ -147,7 +147,7 @@ class Service:
     def without_credentials(self) -> Service:
         """Return this service with the `public_check` of each of its checks."""
         checks = tuple(map(public_check, self.checks))
-        return self if checks == self.checks else replaced(self, checks=checks)
+        return self if checks == self.checks else evolve_unchecked(self, checks=checks)
 
     def visible_to(self, caller: Caller) -> Service | None:
         """See `Caller.visible`. Only those who may register it again see its credentials."""
@@ -197,7 +197,7 @@ class CheckState:
     notes: str = ""
     kind: str = ""
     """The type of the check: `ttl`, `http`, ...; empty if no agent runs it."""
-    extensions: Mapping[str, str] = field(factory=dict, converter=sealed, hash=False)
+    extensions: Mapping[str, str] = field(factory=dict, converter=frozen_mapping, hash=False)
     """See `Service.extensions`."""
     create_index: int = field(default=0, eq=False)
     modify_index: int = field(default=0, eq=False)
@@ -249,7 +249,7 @@ class Instance:
         return (health is None or health.status is PASSING) and not self.service.terminating
 
     @property
-    def kept(self) -> bool:
+    def eviction_paused(self) -> bool:
         """True if the node failed, but stays in use because too many failed at once."""
         return self.node_health is not None and self.node_health.output == KEPT_OUTPUT
 
@@ -292,7 +292,7 @@ class NodeView:
             return self
         if not caller.may_read("node", self.node.name):
             return None
-        return replaced(self, instances=caller.visible(self.instances))
+        return evolve_unchecked(self, instances=caller.visible(self.instances))
 
 
 @frozen
@@ -324,9 +324,9 @@ class View:
     instances: tuple[Instance, ...]
 
     @property
-    def frozen(self) -> bool:
-        """True if any instance is `kept`: if one does not respond, try another one."""
-        return any(instance.kept for instance in self.instances)
+    def eviction_paused(self) -> bool:
+        """True if instances on failed nodes stay in use: if one does not respond, try another."""
+        return any(instance.eviction_paused for instance in self.instances)
 
     def select(self, *, healthy: bool = False, tag: str | None = None) -> View:
         """Return a view with the instances that are healthy, or that have a tag."""
@@ -343,7 +343,7 @@ class View:
         """See `Caller.visible`."""
         if caller.reads_all("node", "service"):
             return self
-        return replaced(self, instances=caller.visible(self.instances))
+        return evolve_unchecked(self, instances=caller.visible(self.instances))
 
 
 @frozen

@@ -54,7 +54,7 @@ from catalog.interfaces.cli.parameters import (
     Names,
     duration,
 )
-from catalog.unchecked import replaced
+from catalog.unchecked import evolve_unchecked
 
 acl = App(
     name="acl",
@@ -142,7 +142,7 @@ async def tokens(*, via: Local = LOCAL) -> None:
         for one in found
     ]
     via.show(
-        [attrs.asdict(replaced(one, secret=HIDDEN)) for one in found],
+        [attrs.asdict(evolve_unchecked(one, secret=HIDDEN)) for one in found],
         Table(("accessor", "grants", "expires", "description"), rows),
     )
 
@@ -221,7 +221,7 @@ async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
         raise Failure(f"there is no policy {name!r}")
     listing = Table(("name", "description"), [(one.name, one.description) for one in found])
     via.show(
-        [attrs.asdict(replaced(one, rules=())) for one in found],
+        [attrs.asdict(evolve_unchecked(one, rules=())) for one in found],
         found[0].text if name and found else listing,
     )
 
@@ -349,7 +349,7 @@ def _reserved(output: Path | None) -> Iterator[None]:
 def _show_token(token: Token, output: Path | None, via: Local) -> None:
     if output is not None:
         output.write_text(f"{token.secret}\n", encoding="utf-8")
-        token = replaced(token, secret=f"(in {output})")
+        token = evolve_unchecked(token, secret=f"(in {output})")
     via.show(attrs.asdict(token), f"accessor  {token.accessor}", f"secret    {token.secret}")
 
 

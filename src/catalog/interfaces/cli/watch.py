@@ -24,7 +24,7 @@ from catalog.interfaces.cli.parameters import (
     Count,
 )
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
-from catalog.store.query import Read
+from catalog.store.query import Query
 
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")
@@ -150,7 +150,7 @@ async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Upd
 
 async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
     """Yield all services, nodes or checks, and again whenever one of them changes."""
-    reads: dict[str, Read[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
+    reads: dict[str, Query[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
     read, shown, first = reads[kind], None, True
     while True:
         reply = await client.ask(read)

@@ -17,7 +17,7 @@ from catalog.interfaces.demo.load import Ledger, Writer, start_writers, stop_wri
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 
 __all__ = ["Story"]
 

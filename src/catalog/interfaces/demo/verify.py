@@ -8,7 +8,7 @@ import trio
 
 import catalog
 from catalog import Catalog
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 
 __all__ = ["count_lost"]
 

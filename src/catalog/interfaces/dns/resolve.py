@@ -38,7 +38,7 @@ from catalog.interfaces.dns.names import (
 from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Found", "Resolver"]

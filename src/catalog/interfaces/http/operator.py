@@ -27,8 +27,8 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
+from catalog.rpc.request import Consistency
 from catalog.store.command import Refusal
-from catalog.store.query import Consistency
 
 __all__ = [
     "autopilot_health",

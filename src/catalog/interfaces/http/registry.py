@@ -20,8 +20,9 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.rpc.request import Consistency
 from catalog.store.command import Applied, Command
-from catalog.store.query import Consistency, Read, Reply
+from catalog.store.query import Query, Reply
 from catalog.store.write import Write
 
 __all__ = ["apply", "filter_of", "near_of", "read", "respond_list", "write"]
@@ -33,10 +34,10 @@ WAIT_SPREAD: Final = 1 / 16
 do not all return together. Consul uses the same number."""
 
 
-async def read(call: Call, request: Read[T]) -> tuple[T, dict[str, str]]:
+async def read(call: Call, request: Query[T]) -> tuple[T, dict[str, str]]:
     """Return the result of a read, and the headers for its response."""
     options = call.options
-    wanted: Read[Any] = request
+    wanted: Query[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
         wanted = evolve(request, max_age=options.max_age)
     if isinstance(wanted, ServiceQuery):
@@ -66,7 +67,7 @@ async def read(call: Call, request: Read[T]) -> tuple[T, dict[str, str]]:
 
 
 async def respond_list(
-    call: Call, request: Read[T], objects: Callable[[T], Iterable[Json]], fields: Fields
+    call: Call, request: Query[T], objects: Callable[[T], Iterable[Json]], fields: Fields
 ) -> Response:
     """Return the result of a read as a list of those objects that pass the request's filter.
 

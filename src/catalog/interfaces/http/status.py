@@ -7,7 +7,7 @@ from starlette.responses import Response
 from catalog.cluster.operator import Peer, Peers
 from catalog.errors import CatalogError, NoPath
 from catalog.interfaces.http.endpoint import Call
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 
 __all__ = ["leader", "leader_address", "peers"]
 

@@ -31,7 +31,7 @@ from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.features.services.queries import GetNode
-from catalog.store.query import Consistency
+from catalog.rpc.request import Consistency
 from catalog.store.write import Write, encode
 from catalog.wan.requests import Datacenters, JoinWan
 from tests.catalog.stores import decode

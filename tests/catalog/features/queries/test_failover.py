@@ -15,8 +15,8 @@ from catalog.features.queries.failover import TRY_SECONDS_MAX, candidates, execu
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryResult, QueryService
 from catalog.features.services.values import Instance, Node, Service
-from catalog.rpc.request import Request
-from catalog.store.query import Consistency, Reply
+from catalog.rpc.request import Consistency, Request
+from catalog.store.query import Reply
 from catalog.wan.requests import Datacenter, Datacenters, WanServer
 
 

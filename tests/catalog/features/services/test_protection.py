@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from catalog.cluster.requests import MemberHealth
 from catalog.features.services.commands import RegisterService
-from catalog.features.services.protection import KEPT, Guard
+from catalog.features.services.protection import KEPT, EvictionGuard
 from catalog.features.services.reconcile import ALIVE, FAILED, MemberView, reconcile
 from catalog.features.services.values import Node, Service
 from catalog.store.transactions import batches
@@ -23,7 +23,7 @@ class Cluster:
     def __init__(self, registry, write) -> None:
         self.registry = registry
         self.write = write
-        self.guard = Guard(0.3, 60.0)
+        self.guard = EvictionGuard(0.3, 60.0)
         self.health = dict.fromkeys([*NAMES, "leader"], MemberHealth.ALIVE)
         self.now = 0.0
         self.reconcile()
@@ -63,7 +63,7 @@ def test_few_failures_are_evicted_as_always(cluster):
     for name in NAMES[3:8]:
         cluster.fail(name, seconds=61)
     assert 2 == cluster.in_use
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
 
 
 def test_a_mass_failure_keeps_instances_in_use(cluster):
@@ -73,8 +73,10 @@ def test_a_mass_failure_keeps_instances_in_use(cluster):
     cluster.fail("n5", seconds=1000)
 
     view = cluster.registry.lookup("web")
-    assert ["n2", "n3", "n4", "n5"] == [one.node.name for one in view.instances if one.kept]
-    assert view.frozen
+    assert ["n2", "n3", "n4", "n5"] == [
+        one.node.name for one in view.instances if one.eviction_paused
+    ]
+    assert view.eviction_paused
     assert 8 == cluster.in_use  # n0 and n1 were evicted before
     assert "too many failed at once" in cluster.registry.node("n5").health.output
 
@@ -93,15 +95,15 @@ def test_evictions_go_on_when_the_incident_is_over(cluster):
     cluster.fail(*NAMES[:6])
     cluster.health |= dict.fromkeys(NAMES[:2], MemberHealth.ALIVE)
     cluster.reconcile(seconds=300)
-    assert cluster.guard.frozen
+    assert cluster.guard.eviction_paused
     assert ALIVE == cluster.registry.node("n0").health
 
     cluster.health["n2"] = MemberHealth.ALIVE
     cluster.reconcile()
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
     assert FAILED == cluster.registry.node("n5").health
     assert 7 == cluster.in_use
-    assert not cluster.registry.lookup("web", healthy=False).frozen
+    assert not cluster.registry.lookup("web", healthy=False).eviction_paused
 
 
 def test_left_nodes_are_removed_and_reaped_nodes_stay(cluster):
@@ -113,7 +115,7 @@ def test_left_nodes_are_removed_and_reaped_nodes_stay(cluster):
 
     cluster.health |= dict.fromkeys(NAMES[1:6], MemberHealth.LEFT)
     cluster.reconcile()
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
     assert 4 == cluster.in_use
     assert cluster.registry.node("n0") is None
 
@@ -123,16 +125,16 @@ def test_a_new_leader_goes_on_with_the_freeze(cluster):
     cluster.fail(*NAMES[:3])
     cluster.fail(*NAMES[3:8], seconds=100)
     assert 7 == cluster.in_use
-    cluster.guard = Guard(0.3, 60.0)
+    cluster.guard = EvictionGuard(0.3, 60.0)
     cluster.reconcile()
-    assert cluster.guard.frozen
+    assert cluster.guard.eviction_paused
     assert 7 == cluster.in_use
 
     cluster.health |= dict.fromkeys(NAMES[3:8], MemberHealth.ALIVE)
     cluster.reconcile()
-    cluster.guard = Guard(0.3, 60.0)
+    cluster.guard = EvictionGuard(0.3, 60.0)
     cluster.fail("n3")
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
 
 
 def test_one_node_is_no_incident(cluster, write):
@@ -140,7 +142,7 @@ def test_one_node_is_no_incident(cluster, write):
     for number in range(50):
         write(cluster.registry, RegisterService("n0", Service("web", f"w{number}")))
     cluster.fail("n0")
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
     assert 9 == cluster.in_use
 
 
@@ -149,7 +151,7 @@ def test_instances_count_and_not_nodes(cluster, write):
     for number in range(50):
         write(cluster.registry, RegisterService("n9", Service("web", f"w{number}")))
     cluster.fail(*NAMES[:8])
-    assert not cluster.guard.frozen
+    assert not cluster.guard.eviction_paused
     assert KEPT != cluster.registry.node("n0").health
 
 
@@ -174,7 +176,7 @@ def test_only_failed_nodes_are_kept_and_only_while_frozen(write, steps):
         nodes = {view.node.name: view for view in cluster.registry.nodes()}
         kept = [name for name, view in nodes.items() if view.health == KEPT]
         assert all(cluster.health[name] is MemberHealth.FAILED for name in kept)
-        assert cluster.guard.frozen or not kept
+        assert cluster.guard.eviction_paused or not kept
         alive = [name for name, view in nodes.items() if view.health == ALIVE]
         assert all(cluster.health[name].alive for name in alive)
         assert 0 == cluster.reconcile(seconds=0.0)

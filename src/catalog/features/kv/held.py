@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypeVar
 
 from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.features.kv.locks import Held, Lease, LiveSession
 from catalog.features.kv.values import FencingToken
-from catalog.features.sessions.locks import Held, Lease, LiveSession
 from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.portal import Ended
 

@@ -153,8 +153,8 @@ async def test_when_most_clients_fail_at_once_they_stay_in_use(agents, eventuall
 
     async def is_frozen() -> bool:
         found = await servers["s1"].lookup("web")
-        return found.frozen and len(found.instances) >= 2
+        return found.eviction_paused and len(found.instances) >= 2
 
     await eventually(is_frozen)
-    node = next(one for one in (await servers["s1"].lookup("web")).instances if one.kept)
+    node = next(one for one in (await servers["s1"].lookup("web")).instances if one.eviction_paused)
     assert "kept in use" in node.node_health.output

@@ -18,7 +18,7 @@ from catalog.features.services.checks import Status
 from catalog.features.services.commands import RegisterCheck, RegisterNode, SetNodeHealth
 from catalog.features.services.values import CheckState, Node
 from catalog.features.sessions.table import DestroySession, RenewSession
-from catalog.store.query import Read, Reply
+from catalog.store.query import Query, Reply
 from catalog.store.transactions import Batch
 from catalog.store.write import Write
 from tests.catalog.stores import Registry
@@ -59,7 +59,7 @@ class Catalog(ContextManagers):
                     self.lose_answers -= 1
                     raise Indeterminate("lost")
                 return applied
-            case Read():
+            case Query():
                 with trio.move_on_after(request.wait):
                     while request.after is not None and self.find(request).index <= request.after:
                         await self._wakeup.wait()
