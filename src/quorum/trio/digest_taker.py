@@ -22,7 +22,7 @@ import trio
 from attrs import evolve
 
 from quorum.core.events import Digested
-from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, SnapshotMark
+from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, SnapshotMark
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
@@ -45,6 +45,8 @@ REPEAT_SECONDS_MIN: Final = 5.0
 
 OFFLOADED_COST_MIN: Final = 0.2
 """Seconds that a digest outside the event loop counts at least: a fork slows the parent, too."""
+
+_NOOP: Final = bytes([Kind.NOOP])
 
 
 class DigestTaker:
@@ -77,6 +79,9 @@ class DigestTaker:
         """The cluster time at which the next period begins; infinite during the pause."""
         self._taken: Index = 0
         """The index of the newest digest."""
+        self._newest: Digest | None = None
+        self._changed = False
+        """True if anything but no-op entries has followed the newest digest."""
         self._ended = -inf
         """When the newest digest was complete, on trio's clock; infinite until then."""
         self._cost = 0.0
@@ -87,6 +92,8 @@ class DigestTaker:
     def applied(self, entries: Entries, results: Sequence[Any]) -> None:
         """Note a run that the machine has applied."""
         self._index, self._stamp = entries.last, entries.stamps[-1]
+        if entries.kinds.strip(_NOOP):
+            self._changed = True
         for result in results:
             if type(result) is bytes:
                 self._results += crc32(result)
@@ -95,6 +102,7 @@ class DigestTaker:
         """Note a snapshot that the machine has restored."""
         self._index = self._start = mark.index
         self._stamp, self._results, self._due = mark.stamp, 0, inf
+        self._changed = True
 
     def due_after(self, entries: Entries) -> Index | None:
         """Return the first of these entries after which a digest is due, if there is one."""
@@ -119,19 +127,32 @@ class DigestTaker:
                 continue
             period = 1000 << ceil(log2(max(1.0, PERIOD_COSTS * self._cost)))
             self._due = (self._stamp // period + 1) * period
-            is_stale = rested >= max(REPEAT_SECONDS_MIN, REPEAT_COSTS * self._cost)
-            if index == self._index and (index != self._taken or is_stale):
+            if index == self._index and (index != self._taken or self._is_stale):
                 on_quiet()
+
+    @property
+    def _is_stale(self) -> bool:
+        rested = trio.current_time() - self._ended
+        return rested >= max(REPEAT_SECONDS_MIN, REPEAT_COSTS * self._cost)
 
     async def take(self) -> None:
         """Take a digest of the machine as it is now. Apply nothing until this returns."""
-        nursery = self._nursery
-        assert nursery is not None, "`start` comes first"
         if self._stamp >= self._due:
             self._due = inf
         if self._ended == inf:
             return
-        self._taken, self._ended = self._index, inf
+        self._taken = self._index
+        if self._newest is None or self._changed or self._is_stale:
+            await self._compute()
+        else:  # an idle leader appends no-op entries, which must not keep the servers busy
+            self._inbox.put(
+                Digested(evolve(self._newest, index=self._index), describe_environment())
+            )
+
+    async def _compute(self) -> None:
+        nursery = self._nursery
+        assert nursery is not None, "`start` comes first"
+        self._newest, self._changed, self._ended = None, False, inf
         began, cpu_began = perf_counter(), thread_time()
         try:
             encoding = crc32(getattr(self._machine, "digest_format", b""))
@@ -163,7 +184,8 @@ class DigestTaker:
 
     def _report(self, digest: Digest, state: bytes) -> None:
         self._ended, self._last_error = trio.current_time(), ""
-        self._inbox.put(Digested(evolve(digest, state=state), describe_environment()))
+        self._newest = evolve(digest, state=state)
+        self._inbox.put(Digested(self._newest, describe_environment()))
 
     def _fail(self, error: Exception) -> None:
         self._ended = trio.current_time()

@@ -392,6 +392,17 @@ async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock,
         assert min(later - earlier for earlier, later in pairwise(each[1:])) >= 2
 
 
+async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_clock, monkeypatch):
+    """They are compared nevertheless."""
+    calls = []
+    monkeypatch.setattr(Replicated, "state_digest", lambda machine: calls.append(machine) or b"")
+    monkeypatch.setattr("quorum.trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
+    async with running(stamp_interval=2.0) as (cluster, leader, _):
+        await trio.sleep(20)
+        assert 3 == len(calls)
+        assert cluster.servers[leader].statistics().compared > 5
+
+
 @pytest.mark.parametrize("fork", [True, False])
 async def test_a_large_state_is_compared_outside_the_event_loop(fork):
     """This uses the real clock, because a child process or a thread does the work."""
