@@ -138,6 +138,12 @@ class Command:
         return {each.name for each in parameters if each.default is each.empty}
 
     @cached_property
+    def _positional(self) -> int:
+        """The number of arguments that can be passed by position."""
+        parameters = self._signature.parameters.values()
+        return sum(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+    @cached_property
     def _result(self) -> Form:
         return self._form("return")
 
@@ -194,17 +200,23 @@ class Command:
         """Check and convert the arguments of a call, for a cluster at this version."""
         if version < self.since:
             raise NotUpgraded(_too_new(str(self), self.since, version))
-        try:
-            given = self._signature.bind(*args, **kwargs)
-        except TypeError as error:
-            raise TypeError(f"{self}: {error}; nothing was written") from None
-        given.apply_defaults()
-        arguments = given.arguments
+        arguments = self._bind(args, kwargs)
         for name, since in self.added.items():
             default = self._signature.parameters[name].default
             if version < since and arguments.pop(name) != default:
                 raise NotUpgraded(_too_new(f"`{name}` of {self}", since, version))
         return self._pack(arguments)
+
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return all arguments by name, with their defaults."""
+        if not kwargs and len(args) == self._positional == len(self._forms):  # `bind` is slow
+            return dict(zip(self._forms, args, strict=True))
+        try:
+            given = self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self}: {error}; nothing was written") from None
+        given.apply_defaults()
+        return given.arguments
 
     def _pack(self, arguments: dict[str, Any]) -> dict[str, Any]:
         forms, shared = self._forms, self._shared_places(arguments)

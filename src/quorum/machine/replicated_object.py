@@ -188,11 +188,8 @@ class Replicated(Generic[S]):
 
     def apply(self, entries: Entries) -> Sequence[bytes | Failed | WithoutResult]:
         """Call the methods; return their results as bytes."""
-        stamped = zip(entries.stamps, entries.payloads, strict=True)
-        return [
-            self._apply(payload, Moment(index, stamp / 1000, self.in_force))
-            for index, (stamp, payload) in enumerate(stamped, entries.first)
-        ]
+        indexes = range(entries.first, entries.last + 1)
+        return list(map(self._apply, entries.payloads, indexes, entries.stamps))
 
     def snapshot(self) -> bytes:
         """Encode the object's fields by name, and verify that they can be read back unchanged."""
@@ -250,7 +247,7 @@ class Replicated(Generic[S]):
                 return cbor2.dumps(self.schema.write(result_key(name), cbor2.loads(data)))
         return data
 
-    def _apply(self, payload: bytes, moment: Moment) -> bytes | Failed | WithoutResult:
+    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
         try:
             name, plain, *carried = cbor2.loads(
                 payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
@@ -266,7 +263,7 @@ class Replicated(Generic[S]):
         known = self._commands.get(name)
         if known is None:
             raise MachineTooOld(
-                f"entry {moment.index} asks for {name!r}, which {type(self.state).__name__} does "
+                f"entry {index} asks for {name!r}, which {type(self.state).__name__} does "
                 f"not have; this server stops before it. If others run a newer release, install it "
                 f"here, and bring new commands with `@command(since=...)`. If the method was "
                 f"renamed, keep its name in the log: `@command(name={name!r})`"
@@ -277,13 +274,13 @@ class Replicated(Generic[S]):
         except Exception as error:
             raise_if_local(error)
             raise MachineTooOld(
-                f"entry {moment.index} asks for {command} with {plain!r:.200}, which it does not "
+                f"entry {index} asks for {command} with {plain!r:.200}, which it does not "
                 f"take, {error!r:.200}; this server stops before it. If others run a newer "
                 f"release, install it here, and bring new arguments with `@command(added=...)`. "
                 f"Else keep their names and types, and give new ones a default"
             ) from error
         if command.moment is not None:
-            arguments[command.moment] = moment
+            arguments[command.moment] = Moment(index, stamp / 1000, self.in_force)
         try:
             # An empty context hides the process's context variables, such as that of `decimal`.
             result = Context().run(command.method, part_of(self.state, path), **arguments)

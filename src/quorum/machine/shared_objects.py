@@ -12,6 +12,8 @@ from contextlib import suppress
 from functools import cache
 from typing import Any, Final, TypeAlias
 
+import attrs
+
 from quorum.machine.object_graph import SCALARS, field_names
 
 Place: TypeAlias = Sequence[str | int]
@@ -61,7 +63,7 @@ def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
             walker.put(root, place, found[0][1])
 
 
-def name_of(root: object, place: Place) -> str:
+def name_of(root: Any, place: Place) -> str:
     """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
     walker, value, name = _Walker(), root, ""
     for step in place:
@@ -72,13 +74,15 @@ def name_of(root: object, place: Place) -> str:
 
 
 @cache
-def _has_identity(kind: type) -> bool:
+def _has_identity(kind: Any) -> bool:
     """Return whether a program can notice that a value of this class was copied."""
     if field_names(kind) is None:
         return issubclass(kind, _CONTAINERS)
-    by_identity = kind.__eq__ is object.__eq__  # type: ignore[comparison-overlap]
-    is_frozen = kind.__hash__ is not None and kind.__setattr__ is not object.__setattr__  # type: ignore[comparison-overlap]
-    return by_identity or not is_frozen
+    if attrs.has(kind):
+        is_frozen = attrs.inspect(kind).is_frozen
+    else:
+        is_frozen = kind.__dataclass_params__.frozen
+    return not is_frozen or kind.__eq__ is object.__eq__
 
 
 def _parts(value: Any) -> Iterable[tuple[str | int, Any]]:

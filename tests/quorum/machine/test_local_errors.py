@@ -72,7 +72,7 @@ LOCAL = {
     "sqlite": lambda: run_sql("pragma max_page_count=3", "insert into t values (zeroblob(99999))"),
 }
 DETERMINISTIC = {
-    "key": lambda: {}["missing"],
+    "key": lambda: throw(KeyError("missing")),
     "permission": lambda: throw(PermissionError("only for admins")),
     "timeout": lambda: throw(TimeoutError("the offer has expired")),
     "unprintable": lambda: throw(Unprintable()),
@@ -209,7 +209,7 @@ async def test_the_server_stops_and_applies_the_entry_after_its_restart(
     """The others go on, and a deterministic error stops none of them."""
     failures = {}
 
-    class Surviving(Cluster):
+    class Surviving(Cluster[Notes]):
         def failed(self, name, error):
             failures[name] = error
 

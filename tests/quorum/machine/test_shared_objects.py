@@ -163,7 +163,7 @@ def test_an_attribute_that_is_no_field_must_come_back():
     loose.count = 2
     with pytest.raises(ValueError, match="`count` would arrive as 1"):
         restored(loose)
-    loose.count, loose.extra = 1, {}
+    vars(loose).update(count=1, extra={})
     with pytest.raises(ValueError, match="`extra` would be lost"):
         restored(loose)
 

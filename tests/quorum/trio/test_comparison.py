@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from contextlib import asynccontextmanager
 from itertools import count, pairwise
+from typing import Any
 
 import pytest
 import trio
@@ -23,6 +24,7 @@ from quorum import (
 from quorum.health import check
 from quorum.machine.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import Cluster
+from quorum.trio.remote.protocol import pack_error
 
 
 @define
@@ -121,7 +123,7 @@ class ComparedTotal(Total):
     state_digest = Total.snapshot
 
 
-class DefaultCluster(Cluster):
+class DefaultCluster(Cluster[Any]):
     """Opens replicas as an application does, without `check`."""
 
     @asynccontextmanager
@@ -131,8 +133,14 @@ class DefaultCluster(Cluster):
             async with super()._open(name) as server:
                 yield server
             return
-        parts = {"storage": self.storages[name], "links": self.links[name], "config": self.config}
-        async with open_replica(name, machine, **parts, random=random.Random(name)) as replica:
+        async with open_replica(
+            name,
+            machine,
+            storage=self.storages[name],
+            links=self.links[name],
+            config=self.config,
+            random=random.Random(name),
+        ) as replica:
             self.replicas[name] = replica
             yield replica.server
 
@@ -184,8 +192,9 @@ async def test_an_outvoted_server_says_so_and_answers_nothing(autojump_clock, ca
         assert {"state_differs", "peer_differs"} == warnings(caplog)
         with pytest.raises(StateDiffers):
             await cluster.replicas[victim].read(lambda ledger: ledger.total)
-        with pytest.raises(StateDiffers, match="nothing was written"):
+        with pytest.raises(StateDiffers, match="nothing was written") as refusal:
             await cluster.replicas[victim].do(Ledger.add)
+        assert b"Unavailable" in pack_error(1, refusal.value), "so a client asks another server"
         await cluster.stop(other)
         assert await cluster.replicas[leader].do(Ledger.add) < 1000
 
@@ -394,12 +403,12 @@ async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock,
 
 async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_clock, monkeypatch):
     """They are compared nevertheless."""
-    calls = []
-    monkeypatch.setattr(Replicated, "state_digest", lambda machine: calls.append(machine) or b"")
+    calls = count()
+    monkeypatch.setattr(Replicated, "state_digest", lambda _: bytes(0 * next(calls)))
     monkeypatch.setattr("quorum.trio.digest_taker.REPEAT_SECONDS_MIN", 1000)
     async with running(stamp_interval=2.0) as (cluster, leader, _):
         await trio.sleep(20)
-        assert 3 == len(calls)
+        assert 3 == next(calls)
         assert cluster.servers[leader].statistics().compared > 5
 
 

@@ -75,7 +75,12 @@ async def snapshot_during_a_command(config):
 async def test_a_snapshot_has_no_later_command(forks, monkeypatch, fork):
     """A child has its own copy, and for a thread the commands wait."""
     take = Replicated.snapshot
-    monkeypatch.setattr(Replicated, "snapshot", lambda self: time.sleep(0.1) or take(self))
+
+    def take_slowly(machine):
+        time.sleep(0.1)
+        return take(machine)
+
+    monkeypatch.setattr(Replicated, "snapshot", take_slowly)
 
     assert 4 == await snapshot_during_a_command(quick(fork=fork))
     assert fork == len(forks)
