@@ -63,9 +63,10 @@ def share(root: object, shared: Iterable[Sequence[Place]]) -> None:
             walker.put(root, place, found[0][1])
 
 
-def name_of(root: Any, place: Place) -> str:
+def name_of(root: object, place: Place) -> str:
     """Return a place as Python would write it, like `jobs['sweep'].steps[0]`."""
-    walker, value, name = _Walker(), root, ""
+    walker, name = _Walker(), ""
+    value: Any = root
     for step in place:
         is_field = field_names(value.__class__) is not None
         name += f".{step}" if is_field else f"[{walker.key(value, step)!r:.40}]"
