@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
 
@@ -16,13 +16,13 @@ from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
 from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
+from catalog.cluster.snapshot_downloads import Snapshots
 from catalog.errors import AgentFailed, StartError
 from catalog.feature import Feature, Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
-from catalog.store.command import Command
+from catalog.store.command import Applied, Command
 from catalog.store.query import Query
 from catalog.store.replica import Replica
-from catalog.store.snapshot_downloads import Snapshots
 from catalog.store.store import Store
 from catalog.watch.server import Subscriptions
 
@@ -94,8 +94,12 @@ class RunningServer:
             Refused: the command refused to run, and nothing changed.
 
         """
-        result: T = (await self.replica.propose(command)).result()
+        result: T = (await self.propose(command)).result()
         return result
+
+    async def propose(self, command: Command[Any]) -> Applied:
+        """Append a command to the log as `do` does, but return a refusal instead of raising it."""
+        return await self.replica.propose(command)
 
     async def read(self, query: Query[T]) -> T:
         """Return the result of a query. It sees all earlier writes, unless it is `STALE`."""

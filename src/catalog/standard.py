@@ -101,7 +101,7 @@ SERVICES: Final = Feature(
     ],
     queries=[Lookup, Services, Nodes, GetNode, Checks],
     on_agent=[LockoutCheck],
-    on_server=[Reconciler.of],
+    on_server=[Reconciler],
 )
 COORDINATES: Final = Feature(
     "coordinates",
@@ -118,7 +118,7 @@ SESSIONS: Final = Feature(
     commands=[CreateSession, DestroySession, ExpireSession],
     queries=[Sessions, GetSession],
     requests=[*answered_by(Expiry)],
-    on_server=[lambda server: Expiry(server.replica)],
+    on_server=[Expiry],
 )
 KV: Final = Feature(
     "kv",

@@ -60,7 +60,7 @@ class LocalReplica:
         self.requests.append(request)
         await trio.sleep(0.01)
         if isinstance(request, GossipServices):
-            await trio.sleep(request.patience)
+            await trio.sleep(request.wait_seconds)
             return Reply((), 1)
         answer = None
         if self._error is None:

@@ -93,7 +93,7 @@ class BootstrapTask:
             request = AddServer(self._config.name, known.metadata.digest, features)
             try:
                 admission = await self._connections.call(
-                    known.address, request, patience=JOIN_SECONDS_MAX
+                    known.address, request, timeout=JOIN_SECONDS_MAX
                 )
             except (CatalogError, ValueError) as error:
                 text = self._refusal = f"{name} does not admit {self._config.name} yet: {error}"
@@ -147,7 +147,7 @@ async def wait_removed(name: str, agents: KnownAgents, connections: Connections)
     others = [address for other, address in agents.servers.items() if other != name]
     for address in cycle(others):  # the removed server itself may never learn of it
         with suppress(CatalogError):
-            report = await connections.call(address, Peers(), patience=LOOK_SECONDS_MAX)
+            report = await connections.call(address, Peers(), timeout=LOOK_SECONDS_MAX)
             if name not in [peer.name for peer in report.peers]:
                 return
         await trio.sleep(LOOK_SECONDS)

@@ -87,7 +87,7 @@ async def other_datacenter(
             continue
         for address in addresses[:ASKED_MAX]:
             try:
-                info = await connections.call(address, Info(), patience=ANSWER_SECONDS)
+                info = await connections.call(address, Info(), timeout=ANSWER_SECONDS)
             except CatalogError:
                 continue  # no agent runs there, or it refuses this one
             if info.datacenter != config.datacenter:

@@ -11,7 +11,7 @@ import trio
 from catalog.cluster.operator import Peers
 from catalog.errors import CatalogError
 from catalog.rpc.connections import Connections
-from catalog.rpc.forward import PATIENCE_SECONDS
+from catalog.rpc.forward import MARGIN_SECONDS
 from catalog.rpc.request import Consistency
 from quorumkit.addresses import Address, parse_address
 
@@ -44,7 +44,7 @@ class LeaderHint:
         if self._writes == HINT_WRITES_MIN:
             with trio.move_on_at(self._until), suppress(CatalogError):
                 peers = Peers(Consistency.STALE)
-                report = await self._connections.call(server, peers, patience=PATIENCE_SECONDS)
+                report = await self._connections.call(server, peers, timeout=MARGIN_SECONDS)
                 found = (one.address for one in report.peers if one.leader and one.address)
                 self._leader = next(map(parse_address, found), None)
         return self._leader

@@ -8,7 +8,6 @@ from attrs import field, frozen
 from attrs.validators import gt, min_len
 
 from catalog.config.autopilot import AutopilotConfigInForce
-from catalog.features.coordinates.values import Coordinate
 from catalog.limits import check_name
 from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Consistency, Request, request
@@ -190,11 +189,3 @@ class RestoreChunk(Request[Applied]):
     data: bytes
     sha256: bytes = b""
     """The checksum of the whole snapshot; only with the last chunk."""
-
-
-@request(Answerer.LEADER, needs=need("node", WRITE, "coordinate.node"))
-@frozen
-class UpdateCoordinate(Request[None]):
-    """Record the network coordinate of a node within some seconds; sent by its agent."""
-
-    coordinate: Coordinate

@@ -135,8 +135,8 @@ class Leave(Request[None]):
     """
 
     @property
-    def patience(self) -> float:
-        """See `Request.patience`."""
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
         return LEAVE_SECONDS_MAX
 
 

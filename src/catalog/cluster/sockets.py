@@ -11,6 +11,7 @@ from attrs import define
 import quorum
 import rumor
 from catalog.cluster.raft_tls import ServersOnly
+from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.agent import Address, AgentConfig, parse_address
 from catalog.config.tls import AGENT_ROLES, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
@@ -20,7 +21,6 @@ from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch, Serving
-from catalog.wan.names import certified, wan_name
 from quorum.net.client_port import PREFIX as CLIENT_PREFIX
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from quorumkit.nursery import background_tasks

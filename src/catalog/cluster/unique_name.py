@@ -61,7 +61,7 @@ class UniqueName:
     async def _is_older(self, address: Address, *, starting: bool) -> bool:
         """Return true if an agent with our name runs at this address, and started before us."""
         try:
-            info = await self.connections.call(address, Info(), patience=ANSWER_SECONDS)
+            info = await self.connections.call(address, Info(), timeout=ANSWER_SECONDS)
         except CatalogError as error:
             # A failed handshake shows that an agent runs there. It also fails when a newcomer ends
             # because of this conflict, so it never ends an agent that has started.

@@ -69,7 +69,7 @@ class Connections(ABC):
 
     @abstractmethod
     async def fetch(
-        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
     ) -> Packed:
         """Send a request; return the result as it came, so that it can be passed on undecoded.
 
@@ -77,7 +77,7 @@ class Connections(ABC):
             address: the address of the agent.
             request: the request to send.
             no_forward: the agent must answer by itself, or raise `NotLeading`.
-            patience: seconds to wait for the answer.
+            timeout: seconds to wait for the answer.
 
         Raises:
             Unreachable: nothing was sent.
@@ -87,11 +87,11 @@ class Connections(ABC):
         """
 
     async def call(
-        self, address: Address, request: Request[T], *, no_forward: bool = False, patience: float
+        self, address: Address, request: Request[T], *, no_forward: bool = False, timeout: float
     ) -> T:
         """Send a request and return the result; see `fetch`."""
         answer: T = unpacked(
-            await self.fetch(address, request, no_forward=no_forward, patience=patience)
+            await self.fetch(address, request, no_forward=no_forward, timeout=timeout)
         )
         return answer
 
@@ -157,7 +157,7 @@ class Connection:
         return trio.current_time() - max(self._channel.heard, self._began)
 
     async def call(
-        self, request: Request[Any], body: bytes, *, no_forward: bool, patience: float
+        self, request: Request[Any], body: bytes, *, no_forward: bool, timeout: float
     ) -> Packed:
         """Send a request, whose encoding is `body`; see `Connections.fetch`."""
         push = request.push if isinstance(request, Streaming) else None
@@ -165,8 +165,8 @@ class Connection:
         now = trio.current_time()
         if not self._pending:
             self._began = now
-        pending = self._pending[number] = PendingCall(now + patience, PUSHES_MAX if push else 0)
-        if patience < PING_SECONDS:
+        pending = self._pending[number] = PendingCall(now + timeout, PUSHES_MAX if push else 0)
+        if timeout < PING_SECONDS:
             self._timer.deadline = min(self._timer.deadline, pending.deadline)
         sent = False
         try:
@@ -292,12 +292,12 @@ class SocketConnections(Connections):
         return 0 <= trio.current_time() - failed < DOUBT_SECONDS
 
     async def fetch(
-        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
     ) -> Packed:
         """See `Connections.fetch`."""
         body = dumps(request, bytes_max=CALL_BYTES_MAX - 1024)
         connection = await self._connect(address)
-        return await connection.call(request, body, no_forward=no_forward, patience=patience)
+        return await connection.call(request, body, no_forward=no_forward, timeout=timeout)
 
     async def wait_end(self, address: Address) -> None:
         """Wait until the connection to this address has ended; return at once if there is none."""

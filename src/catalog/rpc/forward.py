@@ -33,7 +33,7 @@ from catalog.rpc.request import Answerer, Consistency, Handlers, Request
 from quorumkit.addresses import Address
 from quorumkit.backoff import pauses
 
-PATIENCE_SECONDS: Final = 5.0
+MARGIN_SECONDS: Final = 5.0
 """The caller waits this much longer than the other end holds the request."""
 DETOUR_SECONDS: Final = 10.0
 """The caller waits this much longer if the other end may forward the request to another data
@@ -122,7 +122,7 @@ class ServerRoute:
                 if no_forward or address is None:
                     raise
                 return await self._connections.fetch(
-                    address, request, no_forward=True, patience=self._hold + PATIENCE_SECONDS
+                    address, request, no_forward=True, timeout=self._hold + MARGIN_SECONDS
                 )
             except NoLeader as refusal:
                 error = refusal
@@ -131,7 +131,7 @@ class ServerRoute:
             for address in self._others(request, leader):
                 try:
                     return await self._connections.fetch(
-                        address, request, no_forward=True, patience=self._hold + PATIENCE_SECONDS
+                        address, request, no_forward=True, timeout=self._hold + MARGIN_SECONDS
                     )
                 except NotLeading as refusal:  # it was deposed: there will be another leader
                     error = NoLeader(str(refusal))
@@ -160,7 +160,7 @@ class ServerRoute:
                 f"servers do not answer {type(request).__name__}, so nothing was done: open them "
                 f"with the feature that declares it"
             )
-        seconds = self._hold + request.patience
+        seconds = self._hold + request.wait_seconds
         with trio.move_on_after(seconds):
             return await handler(request)
         if request.ANSWERER is Answerer.LEADER:
@@ -244,9 +244,9 @@ class Forwarder:
         if no_forward:
             raise NotLeading("this agent is not a server")
         budget = RetryBudget(self._hold if hold is None else hold, self._random)
-        patience = self._hold + request.patience + PATIENCE_SECONDS
+        timeout = self._hold + request.wait_seconds + MARGIN_SECONDS
         if request.datacenter:
-            patience += self._detour
+            timeout += self._detour
         leader = None
         if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
             leader = await self._hint(self._current)
@@ -256,7 +256,7 @@ class Forwarder:
                 self._current, self._until = None, inf
             for address in self._in_order(leader or self._current):
                 try:
-                    answer = await self._connections.fetch(address, request, patience=patience)
+                    answer = await self._connections.fetch(address, request, timeout=timeout)
                 except Unreachable as unreachable:
                     error = unreachable
                 except ConnectionLost as lost:

@@ -104,7 +104,7 @@ class Request(Generic[T_co]):
     It is never encoded: access control sets it where the request is executed."""
 
     @property
-    def patience(self) -> float:
+    def wait_seconds(self) -> float:
         """Seconds for which the request may wait for a change before it is answered."""
         return 0.0
 
@@ -127,15 +127,15 @@ class Request(Generic[T_co]):
 
 
 class Blocking:
-    """Adds `patience` to a request with the fields `after` and `wait` (a blocking query)."""
+    """Adds `wait_seconds` to a request with the fields `after` and `wait` (a blocking query)."""
 
     __slots__ = ()
     after: int | None
     wait: float
 
     @property
-    def patience(self) -> float:
-        """See `Request.patience`."""
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
         return 0.0 if self.after is None else self.wait
 
 

@@ -282,7 +282,7 @@ class Calls:
         try:
             request = self._decoder.request_of(call)
             leaves = request.datacenter not in ("", self._datacenter)
-            self._admit(call.id, scope, waits=leaves or request.patience > 0)
+            self._admit(call.id, scope, waits=leaves or request.wait_seconds > 0)
             self._under_way[call.id] = scope
             if call.accepts_partial and isinstance(request, Streaming):
                 request = evolve_unchecked(

@@ -27,7 +27,7 @@ from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnecti
 from catalog.rpc.errors import Unreachable
 from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSION, Hello
 from catalog.rpc.request import Request
-from catalog.rpc.serving import WAITING_TOTAL_MAX, Answer, Calls, Decoder
+from catalog.rpc.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch
 from quorum.net.memory import MemoryLink
 from quorumkit.addresses import Address, format_address
 from rumor.trio.memory import MemoryNetwork, MemoryPort
@@ -162,8 +162,8 @@ class Transports:
         """Return the links of the Raft server."""
         return self._network.raft.link(self._name)
 
-    async def serve(self, answer: Answer, kinds: Iterable[type[Request[Any]]]) -> None:
-        """Answer the requests of other nodes until cancelled."""
+    async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
+        """Dispatch the requests of other nodes until cancelled."""
         arrivals, streams = trio.open_memory_channel[trio.abc.Stream](float("inf"))
         serve = partial(self._serve, answer, Decoder(kinds))
         self._network.listening[self._address] = arrivals
@@ -174,7 +174,7 @@ class Transports:
         finally:
             del self._network.listening[self._address]
 
-    async def _serve(self, answer: Answer, decoder: Decoder, stream: trio.abc.Stream) -> None:
+    async def _serve(self, answer: Dispatch, decoder: Decoder, stream: trio.abc.Stream) -> None:
         channel = Channel(stream, frame_bytes_max=CALL_BYTES_MAX)
         limit = trio.CapacityLimiter(WAITING_TOTAL_MAX)
         try:

@@ -13,9 +13,9 @@ from attrs import frozen
 
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth
+from catalog.cluster.wan_names import wan_name
 from catalog.config.agent import Address, parse_address
 from catalog.errors import ConfigError
-from catalog.wan.names import wan_name
 from catalog.wan.view import WanMember
 
 

@@ -15,12 +15,12 @@ import rumor
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import MEMBER_HEALTH
+from catalog.cluster.wan_names import split, wan_name
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
-from catalog.wan.names import split, wan_name
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 from attrs import frozen
 
 from catalog.cluster.requests import Member
-from catalog.features.coordinates.values import Coordinate
 from catalog.rpc.needs import OPEN, WRITE, need
 from catalog.rpc.request import Answerer, Request, request
+from rumor.core.messages import Coordinate
 
 
 @frozen

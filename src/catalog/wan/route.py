@@ -16,12 +16,12 @@ from typing import Any, Final
 from attrs import Factory, define, frozen
 
 from catalog.cluster.metadata import KnownAgent
+from catalog.cluster.wan_names import wan_name
 from catalog.config.agent import Address
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import Forwarder, shuffled
 from catalog.rpc.request import Request, answers
-from catalog.wan.names import wan_name
 from catalog.wan.pool import Pool
 from catalog.wan.requests import Datacenter, Datacenters
 from catalog.wan.view import WanMember, WanView

@@ -14,7 +14,6 @@ from attrs import frozen
 import rumor.core.messages
 from catalog.cluster.requests import Member, MemberHealth, Role
 from catalog.config.agent import Address, format_address
-from catalog.features.coordinates.values import Coordinate
 from catalog.wan.requests import Datacenter, WanServer
 
 
@@ -39,13 +38,9 @@ class WanMember:
 
     def to_server(self) -> WanServer:
         """Return it as a result for users."""
-        where, at = format_address(self.address), self.point
+        where = format_address(self.address)
         member = Member(self.name, where, Role.SERVER, self.datacenter, self.health, {})
-        if at is None:
-            return WanServer(member, None)
-        return WanServer(
-            member, Coordinate(self.name, at.vector, at.error, at.adjustment, at.height)
-        )
+        return WanServer(member, self.point)
 
 
 class WanView:

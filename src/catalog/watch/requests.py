@@ -160,6 +160,6 @@ class FollowMany(Streaming, Request[FollowedNews]):
     """See `Streaming`. Without it, a poll ends with the first change."""
 
     @property
-    def patience(self) -> float:
-        """See `Request.patience`."""
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
         return self.wait

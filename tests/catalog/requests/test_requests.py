@@ -22,7 +22,6 @@ from catalog.cluster.operator import (
     ServerHealth,
     SnapshotMark,
     TransferLeadership,
-    UpdateCoordinate,
 )
 from catalog.cluster.requests import (
     AgentDetails,
@@ -62,6 +61,7 @@ from catalog.features.acl.requests import (
 from catalog.features.acl.tables import SetToken
 from catalog.features.acl.values import Identity, Policy, ResolvedToken, Token
 from catalog.features.acl.values import Role as AccessRole
+from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
@@ -122,6 +122,7 @@ from catalog.store.query import Reply
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
+from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 
 UUID = "11111111-2222-3333-4444-555555555555"
@@ -213,7 +214,7 @@ EXAMPLES = [
     (ReadSnapshot("token", 5), b"chunk"),
     (RestoreChunk("id", 1, b"chunk", b"digest"), Applied(7)),
     (UpdateCoordinate(COORDINATE), None),
-    (Datacenters(), (Datacenter("dc1", 0.0, (WanServer(MEMBER, COORDINATE),)),)),
+    (Datacenters(), (Datacenter("dc1", 0.0, (WanServer(MEMBER, ORIGIN),)),)),
     (JoinWan(("h:1",)), 1),
     (ForceLeaveWan("s.dc1"), None),
     (Tokens(UUID), Reply((TOKEN,), 3, filtered=True)),
@@ -283,8 +284,8 @@ def test_malformed_requests_are_refused():
 
 def test_a_blocking_query_for_a_local_service_gets_its_full_wait():
     """Its timeout includes the requested wait; without a comparison it returns at once."""
-    assert 60.0 == LocalService("web", WEB, wait=60.0).patience
-    assert 0.0 == LocalService("web", wait=60.0).patience
+    assert 60.0 == LocalService("web", WEB, wait=60.0).wait_seconds
+    assert 0.0 == LocalService("web", wait=60.0).wait_seconds
 
 
 def test_a_request_that_declares_nothing_needs_write_access_to_its_feature():

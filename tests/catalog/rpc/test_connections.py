@@ -124,7 +124,7 @@ async def test_many_calls_share_a_connection(handler, address):
         answers = {}
 
         async def ask(key: str) -> None:
-            answers[key] = await connections.call(address, Get(key), no_forward=True, patience=10)
+            answers[key] = await connections.call(address, Get(key), no_forward=True, timeout=10)
 
         async with trio.open_nursery() as nursery:
             for number in range(50):
@@ -146,29 +146,29 @@ async def test_a_forwarded_answer_is_not_decoded(address, nursery):
         async def relay(request, no_forward):
             if request == Get("new"):
                 return unreadable
-            return await connections.fetch(address, request, no_forward=no_forward, patience=10)
+            return await connections.fetch(address, request, no_forward=no_forward, timeout=10)
 
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(Serving(cluster="c", name="r").run, listener, relay, REQUESTS)
         between = listener.socket.getsockname()
-        assert found("k") == await connections.call(between, Get("k"), patience=10)
+        assert found("k") == await connections.call(between, Get("k"), timeout=10)
         with pytest.raises(NoLeader, match="nobody leads"):
-            await connections.call(between, Keys(), patience=10)
-        assert unreadable == await connections.fetch(between, Get("new"), patience=10)
+            await connections.call(between, Keys(), timeout=10)
+        assert unreadable == await connections.fetch(between, Get("new"), timeout=10)
         with pytest.raises(ProtocolError, match="not a valid Reply"):
-            await connections.call(between, Get("new"), patience=10)
+            await connections.call(between, Get("new"), timeout=10)
 
 
 async def test_errors_keep_their_class_and_text(handler, address, caplog):
     """An unexpected exception is logged at the agent, and the caller gets an error."""
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(NoLeader, match="nobody leads"):
-            await connections.call(address, Keys(), patience=10)
+            await connections.call(address, Keys(), timeout=10)
         with pytest.raises(CatalogError, match="a fault of ours"):
-            await connections.call(address, Lookup("web"), patience=10)
+            await connections.call(address, Lookup("web"), timeout=10)
         with pytest.raises(CatalogError):
-            await connections.call(address, Members(), patience=10)
-        assert found("k") == await connections.call(address, Get("k"), patience=10)
+            await connections.call(address, Members(), timeout=10)
+        assert found("k") == await connections.call(address, Get("k"), timeout=10)
     assert "a fault of ours" in caplog.text
 
 
@@ -176,14 +176,14 @@ async def test_a_caller_who_gives_up_stops_the_work(handler, address):
     """The other end receives a cancellation, and the connection stays open."""
     async with open_connections(cluster="c", name="b") as connections:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(partial(connections.call, address, Get("slow"), patience=60))
+            nursery.start_soon(partial(connections.call, address, Get("slow"), timeout=60))
             while not handler.asked:  # noqa: ASYNC110
                 await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
         with trio.fail_after(10):
             await handler.cancelled.wait()
         before = dict(connections._open)
-        await connections.call(address, Get("k"), patience=10)
+        await connections.call(address, Get("k"), timeout=10)
 
         assert before == connections._open
 
@@ -192,9 +192,9 @@ async def test_an_agent_that_does_not_answer_is_given_up(handler, address):
     """The outcome of the request is unknown then; the next one tries a new connection."""
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(ConnectionLost):
-            await connections.call(address, Get("slow"), patience=0.05)
+            await connections.call(address, Get("slow"), timeout=0.05)
         before = dict(connections._open)
-        await connections.call(address, Get("k"), patience=10)
+        await connections.call(address, Get("k"), timeout=10)
 
         assert before != connections._open
 
@@ -215,18 +215,18 @@ async def test_a_broken_connection_fails_all_pending_calls(nursery):
     nursery.start_soon(serve_and_break)
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(ConnectionLost, match="may have been done or not"):
-            await connections.call(address, GetNode("x"), patience=10)
+            await connections.call(address, GetNode("x"), timeout=10)
         with pytest.raises(Unreachable, match="no agent was reached"):
-            await connections.call(address, GetNode("x"), patience=10)
+            await connections.call(address, GetNode("x"), timeout=10)
 
 
 async def test_an_old_connection_is_replaced(handler, address, monkeypatch):
     """One that was idle may have been closed meanwhile."""
     monkeypatch.setattr("catalog.rpc.connections.IDLE_SECONDS_MAX", 0.0)
     async with open_connections(cluster="c", name="b") as connections:
-        await connections.call(address, Get("k"), patience=10)
+        await connections.call(address, Get("k"), timeout=10)
         before = dict(connections._open)
-        await connections.call(address, Get("k"), patience=10)
+        await connections.call(address, Get("k"), timeout=10)
 
         assert before != connections._open
 
@@ -242,7 +242,7 @@ async def test_a_request_that_is_too_big_is_not_sent(handler, address):
     """The caller's mistake does not cost the connection."""
     async with open_connections(cluster="c", name="b") as connections:
         with pytest.raises(ProtocolError, match="nothing was sent"):
-            await connections.call(address, Keys("x" * (2 << 20)), patience=10)
+            await connections.call(address, Keys("x" * (2 << 20)), timeout=10)
     assert [] == handler.asked
 
 
@@ -270,7 +270,7 @@ async def test_hostile_greetings_end_their_own_connection_only(
     await stranger.send_eof()
     frames = await read_all(stranger)
     async with open_connections(cluster="c", name="b") as connections:
-        assert found("k") == await connections.call(address, Get("k"), patience=10)
+        assert found("k") == await connections.call(address, Get("k"), timeout=10)
     assert [] == [frame for frame in frames if not isinstance(frame, Failure)]
     assert 1 == len([one for one in caplog.records if "was closed" in one.message])
 
@@ -294,7 +294,7 @@ async def test_hostile_calls_end_their_own_connection_only(
     await stranger.send_eof()
     await read_all(stranger)
     async with open_connections(cluster="c", name="b") as connections:
-        assert found("k") == await connections.call(address, Get("k"), patience=10)
+        assert found("k") == await connections.call(address, Get("k"), timeout=10)
     assert 1 == len([one for one in caplog.records if "was closed" in one.message])
 
 
@@ -347,13 +347,13 @@ async def test_waiting_requests_are_counted_separately(handler, address, monkeyp
     async with open_connections(cluster="c", name="b") as connections:
 
         async def wait() -> None:
-            await connections.call(address, held, patience=10)
+            await connections.call(address, held, timeout=10)
 
         async with trio.open_nursery() as nursery:
             for _ in range(3):
                 nursery.start_soon(wait)
             await trio.testing.wait_all_tasks_blocked(0.05)
-            assert found("k") == await connections.call(address, Get("k"), patience=10)
+            assert found("k") == await connections.call(address, Get("k"), timeout=10)
             with pytest.raises(Busy, match="3 requests wait for news on this connection"):
                 await wait()
             handler.released.set()
@@ -368,14 +368,14 @@ async def test_waiting_requests_are_bounded_over_all_connections(handler, nurser
     address = listener.socket.getsockname()
     held = Get("held", after=1)
     async with open_connections(cluster="c", name="b") as one:
-        nursery.start_soon(partial(one.call, address, held, patience=10))
+        nursery.start_soon(partial(one.call, address, held, timeout=10))
         await trio.testing.wait_all_tasks_blocked(0.05)
         async with open_connections(cluster="c", name="d") as other:
             with pytest.raises(Busy, match="1 requests wait for news at this agent"):
-                await other.call(address, held, patience=10)
+                await other.call(address, held, timeout=10)
             handler.released.set()
             await trio.testing.wait_all_tasks_blocked(0.05)
-            assert NOTHING == await other.call(address, held, patience=10)
+            assert NOTHING == await other.call(address, held, timeout=10)
 
 
 async def test_partial_results_arrive_in_order_and_are_limited(address):
@@ -387,7 +387,7 @@ async def test_partial_results_arrive_in_order_and_are_limited(address):
         seen.append(unpacked(result).held)
 
     async with open_connections(cluster="c", name="") as connections:
-        call = partial(connections.call, address, patience=30)
+        call = partial(connections.call, address, timeout=30)
         assert not (await call(FollowMany("a", 3))).known
         assert not (await call(evolve_unchecked(FollowMany("a", PUSHES_MAX), push=push))).known
         assert list(range(PUSHES_MAX)) == seen

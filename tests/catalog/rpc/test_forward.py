@@ -52,12 +52,12 @@ class Script:
     def in_doubt(self, _address) -> bool:
         return False
 
-    async def call(self, address, request, *, patience):
+    async def call(self, address, request, *, timeout):
         return PeersReport(1, (Peer("b", "b:1", voter=True, leader=True),))
 
-    async def fetch(self, address, request, *, no_forward=False, patience):
+    async def fetch(self, address, request, *, no_forward=False, timeout):
         await trio.sleep(0.001)
-        assert patience > 7
+        assert timeout > 7
         return self._next((address, no_forward))
 
 

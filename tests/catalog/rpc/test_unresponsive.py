@@ -37,7 +37,7 @@ async def test_callers_end_in_time_if_nothing_is_read(pair, autojump_clock):
 
     async def call() -> None:
         with pytest.raises(CatalogError) as caught:
-            await connection.call("Get", LARGE, no_forward=False, patience=5.0)
+            await connection.call("Get", LARGE, no_forward=False, timeout=5.0)
         errors.append(type(caught.value))
 
     async with trio.open_nursery() as nursery:
@@ -61,7 +61,7 @@ async def test_a_connection_ends_when_pings_are_not_answered(pair, nursery, auto
 
     nursery.start_soon(answer_pings)
     with pytest.raises(ConnectionLost):
-        await connection.call("Get", b"", no_forward=False, patience=1000.0)
+        await connection.call("Get", b"", no_forward=False, timeout=1000.0)
 
     assert 60 < trio.current_time() < 75
 

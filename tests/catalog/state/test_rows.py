@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
+from catalog.state.rows import Indexes, Rows
 from hypothesis import given, settings
 from hypothesis import strategies as st
-
-from catalog.state.rows import Indexes, Rows
 
 
 @settings(deadline=None, max_examples=50)

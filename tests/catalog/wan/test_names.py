@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from catalog.cluster.wan_names import certified, split, wan_name
 from catalog.errors import ProtocolError
-from catalog.wan.names import certified, split, wan_name
 
 
 @given(st.text(min_size=1), st.from_regex(r"[A-Za-z0-9_-]{1,63}", fullmatch=True))

@@ -48,7 +48,7 @@ class Script:
     def in_doubt(self, _address) -> bool:
         return False
 
-    async def fetch(self, address, request, *, no_forward=False, patience):
+    async def fetch(self, address, request, *, no_forward=False, timeout):
         assert not no_forward
         await trio.sleep(0.001)
         self.asked.append(address[0])

@@ -243,7 +243,7 @@ class Line:
         target: str,
         work: Callable[..., Awaitable[Any]],
         *,
-        patience: float,
+        timeout: float,
         push: Push | None = None,
     ) -> Any:
         """Have some work done there, and return its value or raise its error.
@@ -284,7 +284,7 @@ class Line:
 
         begin = partial(network.deliver, self._source, target)
         begin(lambda: life.nursery.start_soon(there))
-        with trio.move_on_after(patience):
+        with trio.move_on_after(timeout):
             while not answer.done:
                 await answer.wait(push)
                 if machine.process is not life and network.reaches(self._source, target):
@@ -312,7 +312,7 @@ class Connections(connections.Connections):
         return False
 
     async def fetch(
-        self, address: Address, request: Request[Any], *, no_forward: bool = False, patience: float
+        self, address: Address, request: Request[Any], *, no_forward: bool = False, timeout: float
     ) -> Any:
         """See `catalog.rpc.connections.Connections.fetch`."""
 
@@ -330,7 +330,7 @@ class Connections(connections.Connections):
 
         target = self._network.find(self._source, address)
         push = request.push if isinstance(request, Streaming) else None
-        return await self._line.call(target, answer, patience=patience, push=push)
+        return await self._line.call(target, answer, timeout=timeout, push=push)
 
 
 class Link:
@@ -395,7 +395,7 @@ class Link:
                 incoming.discard()
 
         try:
-            await self._line.call(self._find(to), take, patience=10.0)
+            await self._line.call(self._find(to), take, timeout=10.0)
         except (Unreachable, ConnectionLost) as error:
             raise ConnectionError(str(error)) from error
 

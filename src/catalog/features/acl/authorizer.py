@@ -101,7 +101,7 @@ class Authorizer:
         """Answer a permitted request, without the parts that the caller may not read."""
         if isinstance(request, Streaming) and request.push is not None:
             request = evolve_unchecked(request, push=partial(self._push, caller, request.push))
-        waits = bool(request.patience and request.REPEATABLE)
+        waits = bool(request.wait_seconds and request.REPEATABLE)
         result = await (self._wait(handler, request) if waits else handler(request))
         if waits or request.ANSWERER is Answerer.SERVER:
             before, caller.holder = caller.holder, await self._holder(request)

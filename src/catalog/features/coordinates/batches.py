@@ -10,12 +10,13 @@ from itertools import islice
 from typing import Final
 
 import trio
+from attrs import frozen
 
-from catalog import Part, RunningServer
-from catalog.cluster.operator import UpdateCoordinate
+from catalog import Answerer, Part, Request, RunningServer, request
 from catalog.errors import Busy, Refused
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.rpc.needs import WRITE, need
 from catalog.rpc.request import answers
 from quorum import QuorumError
 
@@ -25,6 +26,14 @@ FLUSH_COMMANDS_MAX: Final = 5
 """Log entries in one flush, with `COORDINATES_MAX` nodes each, as in Consul."""
 WAITING_MAX: Final = 65_536
 """Nodes whose coordinates can wait; more are refused."""
+
+
+@request(Answerer.LEADER, needs=need("node", WRITE, "coordinate.node"))
+@frozen
+class UpdateCoordinate(Request[None]):
+    """Record the network coordinate of a node within some seconds; sent by its agent."""
+
+    coordinate: Coordinate
 
 
 class CoordinateBatches(Part):

@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 from catalog import Part, RunningNode
-from catalog.cluster.operator import UpdateCoordinate
 from catalog.errors import CatalogError
+from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
 
 log = logging.getLogger("catalog")
@@ -38,10 +38,7 @@ class CoordinateUpdates(Part):
         while not node.config.serverless:
             least = max(node.config.coordinate_interval, len(node.gossip.members) / RATE_MAX)
             await trio.sleep(least * node.random.uniform(0.75, 1.25))
-            point = node.gossip.coordinate
-            here = Coordinate(
-                node.gossip.name, point.vector, point.error, point.adjustment, point.height
-            )
+            here = Coordinate.of(node.name, node.gossip.coordinate)
             if self._sent is None or _has_moved(self._sent, here):
                 try:
                     await node.ask_as_agent(UpdateCoordinate(here))

@@ -6,6 +6,7 @@ from math import dist, inf
 
 from attrs import field, frozen
 
+import rumor.core.messages
 from catalog.limits import (
     check_name,
     check_number,
@@ -26,6 +27,11 @@ class Coordinate:
     adjustment: float = field(default=0.0, validator=check_number)
     height: float = field(default=1e-5, validator=check_number)
     segment: str = field(default="", validator=check_optional_name)
+
+    @classmethod
+    def of(cls, node: str, point: rumor.core.messages.Coordinate) -> Coordinate:
+        """Return a coordinate of gossip as that of a node."""
+        return cls(node, point.vector, point.error, point.adjustment, point.height)
 
     def distance(self, other: Coordinate) -> float:
         """Estimate the round-trip time between two nodes in seconds.

@@ -60,7 +60,7 @@ class MergedOverview:
         """Return the servers' overview, or else one that has only the agents."""
         if self._servers is not None:
             return await self._servers(evolve(request, raft_only=True))
-        await trio.sleep(request.patience)
+        await trio.sleep(request.wait_seconds)
         may_read, nodes, problems = (await self._guard.caller(request)).may_read, [], []
         for name, one in self._agents.known.items():
             if may_read("node", name):

@@ -161,8 +161,8 @@ class Overview(Request[OverviewReport]):
     """Leave out the instances with gossip replication."""
 
     @property
-    def patience(self) -> float:
-        """See `Request.patience`."""
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
         return self.wait if self.unlike else 0.0
 
 

@@ -97,8 +97,8 @@ class CheckRun:
     @property
     def removes_at(self) -> float:
         """The time at which the service is removed if the check stays critical."""
-        patience = self.check.deregister_critical_after
-        return inf if patience is None else self._critical_since + patience
+        seconds = self.check.deregister_critical_after
+        return inf if seconds is None else self._critical_since + seconds
 
     def _settled(self, status: Status) -> Status | None:
         """Return the status after this result; `None` if a threshold is not reached yet."""

@@ -174,8 +174,8 @@ class LocalService(Request[Service | None]):
     """Wait no longer than this (seconds); then the result is the service as it is."""
 
     @property
-    def patience(self) -> float:
-        """See `Request.patience`."""
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
         return 0.0 if self.unlike is None else self.wait
 
 

@@ -10,66 +10,53 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
-from attrs import Factory, define
 
 from catalog import Part, RunningServer
-from catalog.cluster.leader_task import GRACE_SECONDS, repeat_while_leading
-from catalog.cluster.members import KnownAgents
+from catalog.cluster.leader_task import GRACE_SECONDS
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import MemberView, node_of, reconcile
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import NodeView
 from catalog.store.command import Command
-from catalog.store.replica import Replica
 from catalog.store.transactions import batches
 
 log = logging.getLogger("catalog")
 
 
-@define(eq=False)
 class Reconciler(Part):
     """Makes the catalog agree with gossip while this server leads."""
 
-    _replica: Replica
-    _agents: KnownAgents
-    _interval: float
-    _guard: EvictionGuard | None = None
-    """The protection against mass eviction, if it is enabled."""
-    _begun: float = Factory(trio.current_time)
-    _term: int = 0
-    """The term in which the guard was created."""
-
-    @classmethod
-    def of(cls, server: RunningServer) -> Reconciler:
-        """Return the part for a server."""
+    def __init__(self, server: RunningServer) -> None:
         config = server.node.config
         share, window = config.eviction_share, config.eviction_window
-        guard = None if share is None else EvictionGuard(share, window)
-        return cls(server.replica, server.node.agents, config.reconcile_interval, guard)
+        self._server = server
+        self._agents = server.node.agents
+        self._guard = None if share is None else EvictionGuard(share, window)
+        """The protection against mass eviction, if it is enabled."""
+        self._begun = trio.current_time()
+        self._term = 0
+        """The term in which the guard was created."""
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
-        await repeat_while_leading(
-            self._replica.server, self._reconcile, wait_change=self._agents.wait_change
-        )
+        await self._server.while_leading(self._reconcile)
 
     async def _reconcile(self) -> float:
-        await self._replica.barrier()
-        server = self._replica.server
+        await self._server.barrier()
         members = self._members()
-        nodes = {view.node.name: view for view in self._replica.store[SERVICE_TABLE].nodes()}
-        operations = reconcile(nodes, members, leader=server.id)
+        nodes = {view.node.name: view for view in self._server.db[SERVICE_TABLE].nodes()}
+        operations = reconcile(nodes, members, leader=self._server.node.name)
         if trio.current_time() - self._begun < GRACE_SECONDS:  # gossip may not know all nodes yet
             known = self._agents.known
             operations = tuple(
                 one for one in operations if type(one) is not DeregisterNode or one.node in known
             )
         for command in batches(self._guarded(operations, nodes, members)):
-            applied = await self._replica.propose(command)
+            applied = await self._server.propose(command)
             if not applied.ok:
                 log.info("reconciliation: %s", applied.detail)
-        return self._interval
+        return self._server.node.config.reconcile_interval
 
     def _guarded(
         self,
@@ -80,8 +67,8 @@ class Reconciler(Part):
         """Replace evictions if too many nodes failed at once."""
         if self._guard is None:
             return operations
-        if self._term != self._replica.server.term:
-            self._term = self._replica.server.term
+        if self._term != self._server.raft.term:
+            self._term = self._server.raft.term
             self._guard = EvictionGuard(self._guard.share, self._guard.window)
         paused = self._guard.eviction_paused
         admitted = self._guard.admit(operations, nodes, members, now=trio.current_time())

@@ -11,8 +11,7 @@ from typing import Final
 
 import trio
 
-from catalog import Part
-from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog import Part, RunningServer
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.table import (
     SESSION_TABLE,
@@ -21,7 +20,6 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import answers
-from catalog.store.replica import Replica
 from catalog.store.transactions import batches
 
 log = logging.getLogger("catalog")
@@ -33,18 +31,17 @@ COLLECT_SECONDS: Final = 0.1
 class Expiry(Part):
     """Ends sessions, and renews them, while this server leads."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server
         self._clock = SessionClock()
         self._term = 0
         """The term in which the clock was started."""
 
     async def run(self) -> None:
         """End sessions when their time is over, until cancelled."""
-        await repeat_while_leading(
-            self._replica.server,
+        await self._server.while_leading(
             self._end_expired,
-            wait_change=lambda: self._replica.store.wait_change(SESSION_TABLE.topic()),
+            wait_change=lambda: self._server.db.wait_change(SESSION_TABLE.topic()),
             collect=COLLECT_SECONDS,
         )
 
@@ -52,10 +49,10 @@ class Expiry(Part):
     async def renew(self, request: RenewSession) -> Session | None:
         """Keep a session alive for another TTL; `None`: it is unknown or has expired."""
         session_id = request.session
-        check_leader(self._replica.server)
+        self._server.check_leader()
         await self._begin()
-        await self._replica.barrier()  # the session may be new
-        session = self._replica.store[SESSION_TABLE].get(session_id)
+        await self._server.barrier()  # the session may be new
+        session = self._server.db[SESSION_TABLE].get(session_id)
         if session is None or session.ttl is None:
             return session
         if self._clock.renew(session_id, now=trio.current_time()):
@@ -74,20 +71,20 @@ class Expiry(Part):
         await self._begin()
         self._follow()
         expired = self._clock.expired(now=trio.current_time())
-        sessions = filter(None, map(self._replica.store[SESSION_TABLE].get, expired))
+        sessions = filter(None, map(self._server.db[SESSION_TABLE].get, expired))
         for command in batches(ExpireSession(one.id, one.ttl or 0.0) for one in sessions):
-            await self._replica.propose(command)
+            await self._server.propose(command)
         if expired:
             log.info("%d sessions expired", len(expired))
         return max(0.0, self._clock.deadline - trio.current_time())
 
     async def _begin(self) -> None:
         """Start a new clock in each term as leader, once the replica is up to date."""
-        term = self._replica.server.term
+        term = self._server.raft.term
         if self._term != term:
-            await self._replica.barrier()
+            await self._server.barrier()
             self._clock, self._term = SessionClock(), term
             self._follow()
 
     def _follow(self) -> None:
-        self._clock.follow(self._replica.store[SESSION_TABLE].all(), now=trio.current_time())
+        self._clock.follow(self._server.db[SESSION_TABLE].all(), now=trio.current_time())

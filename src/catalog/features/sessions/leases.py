@@ -23,8 +23,8 @@ from typing import Final
 
 from attrs import Factory, define
 
-from catalog.features.local.deadlines import Deadlines
 from catalog.features.sessions.values import Session
+from quorumkit.deadlines import Deadlines
 
 GRACE_FACTOR: Final = 2.0
 """A session expires after this many TTLs without a renewal."""

@@ -6,6 +6,7 @@ from math import isfinite
 
 from catalog.cluster.requests import Info, MemberHealth
 from catalog.features.coordinates.table import Coordinates
+from catalog.features.coordinates.values import Coordinate
 from catalog.features.services.checks import Status
 from catalog.features.services.values import CheckState, Instance
 from catalog.interfaces.cli import plain
@@ -144,8 +145,13 @@ async def rtt(
         if wan:
             other = other or f"{agent.name}.{agent.datacenter}"
             known = await client.ask(Datacenters())
-            found = [server.coordinate for one in known for server in one.servers]
-            places = {one.node: one for one in found if one is not None}
+            found = [
+                Coordinate.of(server.member.name, server.coordinate)
+                for one in known
+                for server in one.servers
+                if server.coordinate is not None
+            ]
+            places = {one.node: one for one in found}
         else:
             other = other or agent.name
             places = {one.node: one for one in (await client.ask(Coordinates())).value}

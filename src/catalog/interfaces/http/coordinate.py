@@ -36,7 +36,8 @@ async def datacenters(call: Call) -> Response:
 
 def _wan_coordinate(server: WanServer) -> Json:
     name = server.member.name.removesuffix(f".{server.member.datacenter}")
-    found = coordinate(server.coordinate or Coordinate(name, ORIGIN))
+    point = server.coordinate
+    found = coordinate(Coordinate(name, ORIGIN) if point is None else Coordinate.of(name, point))
     return {"Node": name, "Coord": found["Coord"]}
 
 

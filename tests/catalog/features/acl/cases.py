@@ -20,7 +20,6 @@ from catalog.cluster.operator import (
     RemovePeer,
     RestoreChunk,
     TransferLeadership,
-    UpdateCoordinate,
 )
 from catalog.cluster.requests import (
     ChangeKeyring,
@@ -49,6 +48,7 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.tables import DeleteRole
+from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Events, FireEvent

@@ -44,5 +44,5 @@ def test_an_invalid_event_is_refused(payload):
 
 def test_a_blocking_query_for_events_gets_its_full_wait():
     """Its timeout includes the requested wait; a plain list returns at once."""
-    assert 60.0 == Events(after=3, wait=60.0).patience
-    assert 0.0 == Events(wait=60.0).patience
+    assert 60.0 == Events(after=3, wait=60.0).wait_seconds
+    assert 0.0 == Events(wait=60.0).wait_seconds

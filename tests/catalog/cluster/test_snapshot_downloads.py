@@ -7,10 +7,10 @@ from hashlib import sha256
 import pytest
 import trio
 
+from catalog.cluster.snapshot_downloads import KEPT_SECONDS, SnapshotDownloads
 from catalog.errors import Busy
 from catalog.rpc.errors import OtherServer
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
-from catalog.store.snapshot_downloads import KEPT_SECONDS, SnapshotDownloads
 
 DATA = bytes(range(256)) * (2 * SNAPSHOT_CHUNK_BYTES // 256) + b"rest"
 
