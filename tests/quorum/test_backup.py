@@ -15,8 +15,8 @@ from quorum import Members, MemoryStorage, backup
 from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.core.lineage import succeeds
 from quorum.recover import recover
+from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
-from quorum.trio.remote import service
 
 QUICK = quorum.Config(heartbeat=0.02, election_timeout=0.1)
 ALONE = Members(voters=("n1",))
@@ -180,7 +180,7 @@ async def test_old_servers_that_return_as_a_majority_do_not_touch_the_new_cluste
 async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, capsys):
     """A damaged backup and a directory with data are refused."""
     (port,), file, data = free_ports(1), tmp_path / "backup", tmp_path / "data"
-    large = "x" * (5 * service.CHUNK_BYTES // 2)
+    large = "x" * (5 * CHUNK_BYTES // 2)
     run = partial(trio.to_thread.run_sync, backup.main)
     async with serve(MemoryStorage(members=ALONE), port) as app:
         await parts(app)[1].do(Value.put, large)

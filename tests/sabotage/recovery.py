@@ -5,7 +5,8 @@ from __future__ import annotations
 from attrs import evolve
 
 from quorum.batteries import Leases, lock
-from quorum.core import membership, raft, readiness
+from quorum.core import membership, readiness
+from quorum.core.state import State
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import tell_recovery
 from quorum.net.memory import MemoryLink
@@ -88,7 +89,7 @@ def ready_without_vote(patch):
 @broken(Named(f"{STALLED}a_stalled_server_refuses_requests_until_its_disk_answers"))
 def stalled_server_serves(patch):
     """A server with a stalled disk keeps accepting requests that it cannot complete."""
-    patch.setattr(raft, "withdraw", lambda _: None)
+    patch.setattr(State, "stalled", property(lambda _: False))
 
 
 @broken(TIMEOUTS)

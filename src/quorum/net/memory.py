@@ -22,6 +22,9 @@ from quorum.net.link import Receiver
 from quorum.net.wire import check_clusters
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 
+BOOTSTRAP_WAIT = 1.5
+"""Seconds that an empty founder of a cluster that has grown gives the other servers to start."""
+
 
 class MemoryNetwork:
     """Connects the servers of one process: hand `network.link(id)` to each `open_server`."""
@@ -60,9 +63,9 @@ class MemoryNetwork:
         """Decide whether the next message is lost."""
         return self.loss > 0.0 and self._random.random() < self.loss
 
-    def running(self) -> list[MemoryLink]:
-        """Return the links of the running servers."""
-        return [link for link in self._links.values() if link.receiver is not None]
+    def callers(self, target: NodeId) -> list[MemoryLink]:
+        """Return the links of the servers that have ever tried to send to the target."""
+        return [link for link in self._links.values() if target in link.contacts]
 
     def reach(self, source: NodeId, target: NodeId) -> MemoryLink | None:
         """Return the target's link if it is reachable now."""
@@ -85,7 +88,7 @@ class MemoryLink:
         self._travelling: deque[tuple[float, Received]] = deque()
         self._news = trio.Event()
         self.contacts: set[NodeId] = set()
-        """The servers to which this one has tried to send since it started."""
+        """The servers to which this one has ever tried to send."""
 
     async def run(
         self,
@@ -106,7 +109,6 @@ class MemoryLink:
                 self._news = trio.Event()
         finally:
             self.receiver = None
-            self.contacts.clear()
             self._travelling.clear()
             self._news = trio.Event()
 
@@ -179,9 +181,11 @@ class MemoryLink:
         As with `TcpLinks`, a founder that is cut off does not prevent the bootstrap, but any other
         server does.
         """
-        for peer in self._network.running():
+        if any(peer.id not in founders for peer in self._network.callers(self.id)):
+            await trio.sleep(BOOTSTRAP_WAIT)
+        for peer in self._network.callers(self.id):
             is_heard = peer.id not in founders or self._network.reach(peer.id, self.id) is not None
-            if peer.identity.cluster_id and self.id in peer.contacts and is_heard:
+            if peer.identity.cluster_id and is_heard:
                 return peer.id, peer.identity.cluster_id
         return None
 

@@ -65,6 +65,10 @@ REFUSED_BACKOFF_MAX = 0.25
 """The limit while a peer's port is closed. Such attempts are cheap, and a peer that returns with an
 empty disk must hear from its cluster before it bootstraps another one."""
 
+SEARCH_SECONDS = 10.0
+"""Seconds for which a peer that cannot be reached delays a bootstrap, for example while the network
+or the name service starts. A peer that is reached, but does not answer, delays it for ever."""
+
 CHECK_PAUSE = 0.005
 """Seconds between attempts to find out whether a peer's process has stopped."""
 
@@ -231,10 +235,10 @@ class TcpLinks:
     # Before a bootstrap.
 
     async def find_cluster(self, founders: Sequence[NodeId]) -> tuple[NodeId, ClusterId] | None:
-        """See `FindsCluster`: ask all known addresses, and give other peers time to call.
+        """See `FindsCluster`: give unknown peers time to call, and ask all known addresses.
 
-        A peer that neither answers nor refuses may be alive. The search waits for it, unless it is
-        a founder: a majority of the founders must be able to bootstrap without the others.
+        A founder is asked once, because a majority of the founders must be able to bootstrap
+        without the others. For any other peer only a closed port proves at once that it is down.
         """
         found: tuple[NodeId, ClusterId] | None = None
 
@@ -244,23 +248,27 @@ class TcpLinks:
                 found = peer.name, cluster_id
                 nursery.cancel_scope.cancel()
 
+        await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
         async with trio.open_nursery() as nursery:
             for peer in self._peers.values():
                 if peer.address is not None and peer.name != self.id:
                     nursery.start_soon(ask, peer)
-            await trio.sleep(self._bootstrap_wait if len(founders) == 1 else 0)
         return found
 
     async def _ask_cluster_id(self, peer: Peer, *, insist: bool) -> ClusterId:
         """Return the cluster ID in a peer's handshake; empty if it has none, or does not run."""
+        deadline = trio.current_time() + SEARCH_SECONDS
         while not self._hello().identity.cluster_id:
             try:
                 stream, hello, _ = await self._connect(peer, Purpose.MESSAGES)
             except (OSError, QuorumError) as error:
-                if not (insist and isinstance(error.__cause__, trio.TooSlowError)):
+                is_silent = isinstance(error.__cause__, trio.TooSlowError)
+                may_live = is_silent or (trio.current_time() < deadline and not _is_refusal(error))
+                if not (insist and may_live):
                     break
-                why = f"{error}. It may belong to a living cluster, so none is bootstrapped here"
-                self._log_unreachable(peer, f"{why} until it answers, or its address is removed")
+                why = "it may belong to a living cluster, so this server does not bootstrap yet"
+                self._log_unreachable(peer, f"{error}; {why}")
+                await trio.sleep(REFUSED_BACKOFF_MAX)
             else:
                 await trio.aclose_forcefully(stream)
                 return hello.identity.cluster_id

@@ -277,7 +277,8 @@ class Pending:
         for tag in [tag for tag, waiter in self._reads.items() if waiter.expires <= now]:
             self._take_read(tag).fail(read_timed_out)
         self._new_reads = {key: it for key, it in self._new_reads.items() if it.expires > now}
-        waiting = (*self._admitted, *self._asked.values(), *self._reads.values())
+        waiting: list[Group | SharedWaiter] = [*self._admitted, *self._asked.values()]
+        waiting += self._reads.values()
         self.deadline = min((each.expires for each in waiting), default=inf)
 
     def close(self, error: MakeError) -> None:

@@ -29,6 +29,15 @@ async def ready(cluster, name):
             await trio.sleep(0.01)
 
 
+async def grow(cluster):
+    await cluster.start("ann", members=FOUNDER)
+    await (await cluster.leader()).propose(b"x")
+    for name in ("bob", "cem"):
+        await cluster.start(name, members=Members())
+        await cluster.servers["ann"].add_member(name)
+        await ready(cluster, name)
+
+
 async def test_disks_can_be_replaced_one_by_one_guided_by_readiness(cluster, autojump_clock):
     """On a slow network a server has the state long before its vote counts."""
     cluster.config, cluster.network.delay = Config.wan(), 0.05
@@ -64,12 +73,7 @@ async def test_the_loss_of_most_disks_is_named_with_its_remedy(cluster, autojump
 
 async def test_the_first_server_waits_for_its_cluster_behind_a_partition(cluster, autojump_clock):
     """Its settings still name it as the only founding member."""
-    await cluster.start("ann", members=FOUNDER)
-    await (await cluster.leader()).propose(b"x")
-    for name in ("bob", "cem"):
-        await cluster.start(name, members=Members())
-        await cluster.servers["ann"].add_member(name)
-        await ready(cluster, name)
+    await grow(cluster)
     await cluster.servers["ann"].transfer_leadership("bob")
     await trio.sleep(1)
 
@@ -80,6 +84,20 @@ async def test_the_first_server_waits_for_its_cluster_behind_a_partition(cluster
     cluster.network.heal()
     await ready(cluster, "ann")
     assert [b"x"] == await cluster.agree()
+
+
+async def test_the_first_server_waits_when_all_restart_together(cluster, autojump_clock):
+    """It starts first, and could elect itself before the others have a leader."""
+    await grow(cluster)
+    for _ in range(2):
+        for name in cluster.members.voters:
+            await cluster.stop(name)
+        del cluster.storages["ann"]
+        await cluster.start("ann", members=FOUNDER)
+        await trio.sleep(1.2)
+        await cluster.start("bob", "cem")
+        await ready(cluster, "ann")
+        assert [b"x"] == await cluster.agree()
 
 
 @asynccontextmanager
@@ -113,6 +131,21 @@ async def test_the_first_server_waits_for_a_peer_that_does_not_answer(monkeypatc
         await silent.aclose()
         with trio.fail_after(10):
             await ann.wait_leader()
+
+
+async def test_the_first_server_waits_a_while_for_a_peer_behind_a_broken_proxy(monkeypatch):
+    """The proxy closes each connection, which does not tell whether the peer lives."""
+    monkeypatch.setattr("quorum.net.tcp.SEARCH_SECONDS", 2.0)
+    (proxy,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    address = f"127.0.0.1:{proxy.socket.getsockname()[1]}"
+    async with proxy, over_tcp("ann", 0, FOUNDER, addresses={"bob": address}) as ann:
+        attempts = 0
+        with trio.fail_after(10):
+            while ann.leader is None:
+                with trio.move_on_after(0.1):
+                    await trio.aclose_forcefully(await proxy.accept())
+                    attempts += 1
+    assert attempts > 1
 
 
 async def test_the_first_server_gives_unknown_peers_time_to_call():
