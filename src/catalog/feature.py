@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 
 P = TypeVar("P", bound="Part")
 
+LeaderWork: TypeAlias = Callable[["RunningServer"], Awaitable[float | None]]
+"""See `Feature.on_leader`."""
+
 
 class Part:
     """The state and the tasks of a feature on one node. All methods are optional.
@@ -106,11 +109,9 @@ class Feature:
     """The constructors of the parts that run on every member."""
     on_server: Sequence[Callable[[RunningServer], Part]] = field(default=(), kw_only=True)
     """The constructors of the parts that run on each server, once it takes part in Raft."""
-    on_leader: Sequence[Callable[[RunningServer], Awaitable[float]]] = field(
-        default=(), kw_only=True
-    )
-    """Work for the leader. Each function runs after an election and after changes of the members,
-    and returns the seconds until it is due again. After a `CatalogError` it is repeated soon."""
+    on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
+    """Work for the leader. Each function runs after an election and after changes of the members.
+    It returns the seconds until it is due anyway, or `None`. After an error it is repeated."""
 
 
 def requests_of(

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
@@ -17,8 +19,8 @@ from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
 from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
 from catalog.cluster.snapshot_downloads import Snapshots
-from catalog.errors import AgentFailed, StartError
-from catalog.feature import Feature, Part, guard_of, protected_handlers, require_part
+from catalog.errors import AgentFailed, CatalogError, StartError
+from catalog.feature import Feature, LeaderWork, Part, guard_of, protected_handlers, require_part
 from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
 from catalog.store.query import Query
@@ -29,6 +31,8 @@ from catalog.watch.server import Subscriptions
 if TYPE_CHECKING:
     from catalog.node import RunningNode
 
+log = logging.getLogger("catalog")
+
 P = TypeVar("P", bound=Part)
 T = TypeVar("T")
 
@@ -38,6 +42,8 @@ CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
 """The kernel's own part of the replicated state."""
 VERSIONS_SECONDS: Final = 5.0
 """Interval at which the leader looks whether the removal of a server lets it raise versions."""
+FAULT_SECONDS: Final = 5.0
+"""Pause after an unexpected error in `Feature.on_leader`."""
 
 SERVER_REQUESTS: Final = tuple(
     kind
@@ -148,7 +154,18 @@ class RunningServer:
             nursery.start_soon(self.while_leading, self._raise_versions)
             for feature in self.node.features:
                 for work in feature.on_leader:
-                    nursery.start_soon(self.while_leading, partial(work, self))
+                    nursery.start_soon(self.while_leading, partial(self._do_work, work))
+
+    async def _do_work(self, work: LeaderWork) -> float:
+        """Run a feature's work. A fault in it would otherwise end one leader after the other."""
+        try:
+            seconds = await work(self)
+            return inf if seconds is None else max(0.0, seconds)
+        except (quorum.QuorumError, CatalogError):
+            raise  # `while_leading` repeats the work soon
+        except Exception:
+            log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)
+            return FAULT_SECONDS
 
     async def _raise_versions(self) -> float:
         await self.replica.raise_versions()

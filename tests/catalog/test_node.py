@@ -166,6 +166,23 @@ async def test_the_leader_does_the_work_of_a_feature():
         await done.wait()
 
 
+async def test_a_fault_in_the_work_of_the_leader_is_logged_and_ends_no_server(monkeypatch, caplog):
+    """The work is repeated; it may return nothing."""
+    monkeypatch.setattr("catalog.server.FAULT_SECONDS", 0.01)
+    faults, done = [KeyError("a mistake")], trio.Event()
+
+    async def work(_leader: RunningServer) -> None:
+        if faults:
+            raise faults.pop()
+        done.set()
+
+    async with open_node(server(), Feature("work", on_leader=[work])) as node:
+        await done.wait()
+        assert "s" == await node.wait_leader()
+
+    assert ["a mistake"] == [one.exc_info[1].args[0] for one in caplog.records if one.exc_info]
+
+
 async def test_a_feature_runs_beside_the_standard_registry():
     """Both use one port."""
     async with open_catalog(server(), GREETINGS) as agent:

@@ -12,8 +12,6 @@ from catalog.store.command import Applied
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch
 from catalog.store.write import Write
 
-__all__ = ["write_batches"]
-
 
 async def write_batches(
     ask: Ask, changes: Sequence[Change], tokens: Mapping[str, str]

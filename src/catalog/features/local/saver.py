@@ -10,7 +10,7 @@ from catalog.features.local.registrations import LocalState
 
 
 class Saver:
-    """Saves one `LocalState`; without a `record` it does nothing."""
+    """Saves one `LocalState`; without `files` it does nothing."""
 
     def __init__(self, local: LocalState, files: RegistrationFiles | None) -> None:
         self.local = local
