@@ -329,7 +329,7 @@ def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Pat
     return found
 
 
-def _migrations(state: object, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:
+def _migrations(state: Any, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:
     """Yield the migrations of an object's parts, and then its own."""
     for name in field_names(state.__class__) or ():
         yield from _migrations(getattr(state, name), (*path, name))

@@ -10,10 +10,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from copy import deepcopy
 from functools import partial
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar
 
 from attrs import evolve
+from trio import current_time
 
 from quorum.config import Config
 from quorum.core.messages import Index, NodeId
@@ -102,9 +104,18 @@ class Replica(Generic[S]):
         """
         machine = self._session.machine
         known = machine.find(self._path, command)
-        barrier = self._session.read_barrier
-        request = await encode_call(machine, barrier, self._path, known, args, kwargs)
-        result: R = known.decode_result(await self._session.propose(request, patient=self._patient))
+        session, patient, waited = self._session, self._patient, 0.0
+
+        async def catch_up() -> None:
+            nonlocal waited
+            began = current_time()
+            await session.read_barrier(patient=patient)
+            waited = current_time() - began
+
+        request = await encode_call(machine, catch_up, self._path, known, args, kwargs)
+        result: R = known.decode_result(
+            await session.propose(request, patient=patient, waited=waited)
+        )
         return result
 
     async def do_or_undo(
@@ -216,18 +227,19 @@ class LocalClient:
         self._timeout = claims.timeout
         self._session = LazySession(self._attempt, random, claims.timeout)
 
-    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
+    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """Have a command applied once, and return its result; see `Session.propose`."""
-        return await self._session.propose(command, patient=patient)
+        return await self._session.propose(command, patient=patient, waited=waited)
 
-    async def read_barrier(self) -> None:
+    async def read_barrier(self, *, patient: bool = False) -> None:
         """Wait until the local state machine has applied all commands that have completed."""
 
         async def attempt() -> Index:
             with _stopped_is_final():
                 return await self.server.read_barrier()
 
-        await retry(attempt, random=self._random, timeout=self._timeout, writes=False)
+        timeout = inf if patient else self._timeout
+        await retry(attempt, random=self._random, timeout=timeout, writes=False)
 
     async def _attempt(self, request: bytes) -> Any:
         with _stopped_is_final():

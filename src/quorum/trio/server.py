@@ -197,6 +197,7 @@ class Server:
         if not 1 <= version <= VERSION_MAX:
             raise ValueError(f"version is {version}, must be 1 to {VERSION_MAX}")
         config = self._loop.config
+        await trio.sleep(2 * config.heartbeat)  # a server may just have gone back to an old release
         deadline = trio.current_time() + UPGRADE_TIMEOUTS * config.election_timeout
         while trio.current_time() < deadline:
             with suppress(ChangeRefused, NotLeader):

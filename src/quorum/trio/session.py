@@ -264,13 +264,14 @@ class LazySession:
         self._session: Session | None = None
         self._opening = trio.Lock()
 
-    async def propose(self, command: bytes, *, patient: bool = False) -> Any:
+    async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
         while True:
             try:
-                session, waited = await self._open()
+                session, waited = await self._open(waited)
             except Unavailable:
                 if patient:
+                    waited = 0.0
                     continue
                 raise
             try:
@@ -278,17 +279,18 @@ class LazySession:
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise
+                waited = 0.0
 
     async def close(self) -> None:
         """See `Session.close`."""
         if self._session is not None:
             await self._session.close()
 
-    async def _open(self) -> tuple[Session, float]:
-        """Return an open session, and the seconds that this has taken."""
+    async def _open(self, waited: float) -> tuple[Session, float]:
+        """Return an open session, and the seconds that the caller has waited by then."""
         if self._session is not None and not self._session.is_stale:
-            return self._session, 0.0  # without the lock, for which callers would queue up
-        began = trio.current_time()
+            return self._session, waited  # without the lock, for which callers would queue up
+        began = trio.current_time() - waited
         async with self._opening:
             if self._session is None or self._session.is_stale:
                 waited = trio.current_time() - began

@@ -7,9 +7,10 @@ from itertools import count
 from typing import Any
 
 import pytest
-from attrs import define, field, make_class
+from attrs import Factory, define, field, make_class
 
 from quorum import MachineFailed, command, encode, migration
+from quorum.batteries import Lock
 from quorum.testing import check_upgrade
 
 NUMBERS = count()
@@ -35,7 +36,7 @@ class RenamedJob:
 
 def add(self, number: int, times: int = 1) -> int:
     self.total += number * times
-    return self.total
+    return int(self.total)
 
 
 def release(method: Any = add, marks: Any = None, more: Any = None, **fields: Any) -> type:
@@ -92,6 +93,7 @@ CALLS = [encode(Old.add, 2)]  # type: ignore[attr-defined]
         release(marks={"changed": 2}, job=(Job | None, Job())),
         release(with_fee, {"added": {"fee": 2}}),
         release(more=reset(since=2)),
+        release(more={"begin": migration(2)(lambda _: None)}, lock=(Lock, Factory(Lock))),
         release(more={"clear": migration(2)(lambda self: setattr(self, "total", 0))}),
     ],
 )
@@ -117,7 +119,10 @@ def test_documented_changes_pass(new):
         (release(doubling), "has another result or effect"),
         (release(counting, calls=(int, 0)), "has another result or effect"),
         (release(counting, {"changed": 2}, calls=(int, 0)), "could not read `calls` = 1"),
-        (release(more={"fail": migration(2)(lambda _: 1 // 0)}), "ZeroDivisionError"),
+        (
+            release(more={"fail": migration(2)(lambda self: setattr(self, "total", 1 // 0))}),
+            "ZeroDivisionError",
+        ),
     ],
 )
 def test_other_changes_are_named(new, words):

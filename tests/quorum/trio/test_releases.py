@@ -127,7 +127,7 @@ class Cluster:
         return list(names)
 
     async def _serve(self, name, release, *, task_status) -> None:
-        parts = {"storage": self.storages[name], "links": self.network.link(name)}
+        parts: Any = {"storage": self.storages[name], "links": self.network.link(name)}
         config, random = Config(tail_entries=0), Random(name)
         with trio.CancelScope() as self.scopes[name]:
             async with open_replica(name, release(), config=config, random=random, **parts) as it:
@@ -202,7 +202,7 @@ async def test_a_cluster_that_began_with_the_new_release_can_go_back(nursery, au
 def test_a_snapshot_before_the_first_command_can_be_read_by_the_old_release():
     """No schema is recorded then, so the snapshot has that of its writer."""
     old = Replicated(Old([Job("gone")]))
-    old.restore(Replicated(New()).snapshot())  # type: ignore[arg-type]
+    old.restore(Replicated(New()).snapshot())
     assert (Old(), None) == (old.state, old.schema)
 
 
@@ -236,6 +236,17 @@ async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster):
     job = NewJob("second", NewKind.SLOW, 5)
     await (await cluster.start(New, "ann")).do(New.add, job, 2)
     assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
+
+
+async def test_an_upgrade_is_refused_just_after_a_rollback(cluster):
+    """The leader still has the server's report from before its restart."""
+    await cluster.start(New, *NAMES)
+    await cluster.names()
+    leader = cluster.replicas[await cluster.replicas["ann"].server.wait_leader()].server
+    await trio.sleep(0.2)
+    await cluster.start(Old, next(name for name in NAMES if name != leader.id))
+    with pytest.raises(ChangeRefused):
+        await leader.upgrade(2)
 
 
 async def test_each_migration_runs_once(cluster):

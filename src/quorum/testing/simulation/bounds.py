@@ -10,10 +10,10 @@ from functools import cache
 
 from attrs import fields
 
+from quorum.core.backlog import ENTRY_BYTES
 from quorum.core.durability import HELD_MAX
 from quorum.core.forwarding import SEEN_FORWARDS_MAX
 from quorum.core.raft import APPLY_AHEAD_MAX, Raft
-from quorum.core.snapshots import ENTRY_BYTES
 from quorum.core.state import UNCOMMITTED_ENTRIES_MAX, State
 from quorum.testing.simulation.invariants import Violation
 
