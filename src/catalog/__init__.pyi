@@ -58,6 +58,14 @@ from catalog.open import open_node as open_node
 from catalog.remote import connect_node as connect_node
 from catalog.replicated import open_replica as open_replica
 from catalog.rpc.codec import unpacked as unpacked
+from catalog.rpc.needs import FILTERED as FILTERED
+from catalog.rpc.needs import OPEN as OPEN
+from catalog.rpc.needs import READ as READ
+from catalog.rpc.needs import WRITE as WRITE
+from catalog.rpc.needs import Access as Access
+from catalog.rpc.needs import Caller as Caller
+from catalog.rpc.needs import Need as Need
+from catalog.rpc.needs import need as need
 from catalog.rpc.request import Answerer as Answerer
 from catalog.rpc.request import Consistency as Consistency
 from catalog.rpc.request import Handler as Handler

@@ -152,6 +152,8 @@ class Cluster:
         await self.leader()
 
         def equally_far() -> bool:
+            if len(self.servers) < sum(node.config.server for node in self.nodes.values()):
+                return False
             last = max(server.raft.statistics().last_index for server in self.servers)
             return all(server.raft.applied_index == last for server in self.servers)
 

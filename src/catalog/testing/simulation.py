@@ -50,7 +50,7 @@ def simulate(
             result is impossible. `Unavailable` and `Indeterminate` only end one repetition. It must
             take its random numbers from `node.random`.
         outcome: checks the state at the end of each run, after the workloads; it gets the leader.
-        seeds: one run each; a run takes about a second. `SIMULATE_SEED` in the environment
+        seeds: one run each; a run takes a few seconds. `SIMULATE_SEED` in the environment
             replaces them.
         seconds: virtual seconds of faults in each run.
         servers: see `open_cluster`, also for `clients` and `configure`.

@@ -1,0 +1,221 @@
+"""Access control of custom features: what declares nothing is closed."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from functools import partial
+from uuid import uuid4
+
+import pytest
+import trio
+from attrs import evolve, frozen
+
+from catalog import (
+    READ,
+    WRITE,
+    AccessConfig,
+    AgentConfig,
+    Answerer,
+    Command,
+    ConfigError,
+    Feature,
+    Need,
+    Part,
+    PermissionDenied,
+    Query,
+    Refused,
+    Request,
+    Store,
+    Table,
+    Transaction,
+    answers,
+    open_node,
+    request,
+)
+from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
+from catalog.testing import open_cluster
+
+ROOT = "root"
+DENY = AccessConfig(enabled=True, default_policy="deny", initial_management=ROOT)
+
+
+@frozen
+class Note:
+    name: str
+    team: str = ""
+
+
+NOTES = Table("notes", Note, "name", visible=lambda note: Need("notes", READ, note.team))
+
+
+@frozen
+class Add(Command[None]):
+    note: Note
+
+    def apply(self, db: Store) -> None:
+        db[NOTES].put(self.note)
+
+
+@frozen
+class AddForTeam(Command[None]):
+    note: Note
+
+    def needs(self, _db: Store) -> Iterable[Need]:
+        return [Need("notes", WRITE, self.note.team)]
+
+    def apply(self, db: Store) -> None:
+        db[NOTES].put(self.note)
+
+
+@frozen
+class Names(Query[tuple[str, ...]]):
+    def run(self, db: Store) -> tuple[str, ...]:
+        return tuple(note.name for note in db[NOTES].all())
+
+
+@frozen
+class Exists(Query[bool]):
+    name: str = "a"
+
+    def run(self, db: Store) -> bool:
+        return db[NOTES].get(self.name) is not None
+
+
+@request(Answerer.AGENT)
+@frozen
+class AskAgent(Request[bool]):
+    pass
+
+
+@request()
+@frozen
+class AskServer(Request[bool]):
+    pass
+
+
+class AgentPart(Part):
+    @answers(AskAgent)
+    async def answer(self, _request: AskAgent) -> bool:
+        return True
+
+
+class ServerPart(Part):
+    @answers(AskServer)
+    async def answer(self, _request: AskServer) -> bool:
+        return True
+
+
+FEATURE = Feature(
+    "notes",
+    [NOTES],
+    [Add, AddForTeam],
+    [Names, Exists],
+    requests=[AskAgent, AskServer],
+    on_agent=[lambda _node: AgentPart()],
+    on_server=[lambda _server: ServerPart()],
+)
+
+protected = partial(open_cluster, ACL, FEATURE, servers=1, configure=partial(evolve, acl=DENY))
+
+
+async def grant(node, rules, policy_id=None):
+    """Store a policy with rules about features; return the registry for a new token with it."""
+    text = json.dumps({"feature": {name: {"policy": one} for name, one in rules.items()}})
+    policy_id = policy_id or str(uuid4())
+    token = Token(str(uuid4()), str(uuid4()), policies=[policy_id])
+    for command in (SetPolicy(Policy(policy_id, f"p-{policy_id}", text)), SetToken(token)):
+        assert (await node.ask(ChangeAccess(command, acl_token=ROOT))).ok
+    return node.with_token(token.secret)
+
+
+async def permitted(registry) -> set[str]:
+    """Send everything that the feature declares; return the names of what is not denied."""
+    calls = {
+        **{kind: partial(registry.do, kind(Note("a"))) for kind in FEATURE.commands},
+        **{kind: partial(registry.ask, kind()) for kind in (*FEATURE.queries, *FEATURE.requests)},
+    }
+    found = set()
+    for kind, call in calls.items():
+        try:
+            await call()
+        except PermissionDenied:
+            continue
+        found.add(kind.__name__)
+    return found
+
+
+@pytest.mark.parametrize("name", ["s1", "c1"])
+async def test_what_declares_nothing_needs_the_permission_of_its_feature(autojump_clock, name):
+    """This holds on a node that has no other feature, and also for plain requests."""
+    async with protected() as cluster:
+        node = cluster.nodes[name]
+        everything = await permitted(node.with_token(ROOT))
+
+        assert len(everything) == 6
+        assert await permitted(node) == set()
+        assert await permitted(await grant(node, {"other": "write", "note": "write"})) == set()
+        assert await permitted(await grant(node, {"notes": "read"})) == {"Names", "Exists"}
+        assert await permitted(await grant(node, {"notes": "write"})) == everything
+
+
+async def test_a_denial_names_the_feature(autojump_clock):
+    """An operator learns which rule is missing."""
+    async with protected() as cluster:
+        with pytest.raises(PermissionDenied, match="'feature:write' on \"notes\""):
+            await cluster.nodes["c1"].do(Add(Note("a")))
+
+
+async def test_a_command_can_need_one_name_only(autojump_clock):
+    """A transaction with one denied step changes nothing."""
+    async with protected() as cluster:
+        node = cluster.nodes["c1"]
+        red = await grant(node, {"notes/red": "write"})
+
+        await red.do(AddForTeam(Note("a", "red")))
+        with pytest.raises(PermissionDenied):
+            await red.do(AddForTeam(Note("b", "blue")))
+        with pytest.raises(Refused, match="Permission denied"):
+            await red.do(Transaction([AddForTeam(Note("c", "red")), Add(Note("d", "red"))]))
+
+        assert await node.with_token(ROOT).read(Names()) == ("a",)
+
+
+async def test_a_query_sees_only_visible_rows(autojump_clock):
+    """So nothing that it derives from the rows reveals a hidden one."""
+    async with protected() as cluster:
+        node = cluster.nodes["c1"]
+        for note in (Note("a", "red"), Note("b", "blue")):
+            await node.with_token(ROOT).do(Add(note))
+        reader = await grant(node, {"notes": "read", "notes/blue": "deny"})
+
+        reply = await reader.ask(Names())
+
+        assert (reply.value, reply.filtered) == (("a",), True)
+        assert not await reader.read(Exists("b"))
+
+
+async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clock):
+    """The policy changes while the query waits."""
+    async with protected() as cluster, trio.open_nursery() as nursery:
+        node, policy = cluster.nodes["c1"], str(uuid4())
+        await node.with_token(ROOT).do(Add(Note("a", "red")))
+        reader = await grant(node, {"notes": "read"}, policy)
+        index = (await reader.ask(Names())).index
+
+        async def revoke_and_add() -> None:
+            await trio.sleep(1)
+            await grant(node, {"notes": "read", "notes/blue": "deny"}, policy)
+            await node.with_token(ROOT).do(Add(Note("b", "blue")))
+
+        nursery.start_soon(revoke_and_add)
+        assert await reader.read(Names(after=index)) == ("a",)
+
+
+async def test_a_node_without_the_feature_refuses_to_start():
+    """It would check nothing, although its settings say so."""
+    config = AgentConfig("s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", acl=DENY)
+
+    with pytest.raises(ConfigError, match=r"catalog\.features\.acl\.ACL"):
+        async with open_node(config, FEATURE):
+            pass
