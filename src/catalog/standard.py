@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final, get_args
+from typing import Final
 
 import rumor
 from catalog.agent import Agent
@@ -12,21 +12,14 @@ from catalog.api import Client
 from catalog.config.agent import AgentConfig
 from catalog.config.tls import Trust
 from catalog.feature import Feature
-from catalog.features.acl.control import AccessControl, ServerGuard
-from catalog.features.acl.requests import Policies, Roles, SetAgentToken, Tokens
-from catalog.features.acl.server import AccessServer
-from catalog.features.acl.tables import ACCESS_TABLES, AccessCommand
+from catalog.features.acl import ACL
 from catalog.features.coordinates.batches import CoordinateBatches
 from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, SetCoordinates
 from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog.features.events.user_events import UserEvents
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.gossip_services.requests import GossipServices
-from catalog.features.history.overview import OverviewServer
-from catalog.features.history.problems import ProblemReports
-from catalog.features.history.requests import History, InstancesAt
-from catalog.features.history.server import HistoryServer
-from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
+from catalog.features.history import HISTORY
 from catalog.features.kv.commands import (
     Acquire,
     DeleteKey,
@@ -43,15 +36,7 @@ from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
-from catalog.features.queries.failover import QueryExecution
-from catalog.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    Queries,
-    RunQuery,
-)
-from catalog.features.queries.table import QUERY_TABLE, DeleteQuery, SetQuery
+from catalog.features.queries import QUERIES
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -141,32 +126,6 @@ GOSSIP_SERVICES: Final = Feature(
 )
 LOCAL: Final = Feature("local", requests=[*answered_by(AntiEntropy)], on_agent=[Registrar])
 EVENTS: Final = Feature("events", requests=[*answered_by(UserEvents)], on_agent=[UserEvents.of])
-QUERIES: Final = Feature(
-    "queries",
-    tables=[QUERY_TABLE],
-    commands=[SetQuery, DeleteQuery],
-    queries=[Queries, GetQuery, ExecuteQuery, ExplainQuery, RunQuery],
-    on_agent=[QueryExecution],
-)
-HISTORY: Final = Feature(
-    "history",
-    tables=[TIMELINE],
-    commands=[RecordLeader, RecordAgent],
-    queries=[History, InstancesAt],
-    requests=[*answered_by(HistoryServer), *answered_by(OverviewServer)],
-    on_agent=[ProblemReports.of],
-    on_server=[HistoryServer.of, OverviewServer.of],
-)
-ACL: Final = Feature(
-    "acl",
-    tables=ACCESS_TABLES,
-    commands=get_args(AccessCommand),
-    queries=[Tokens, Policies, Roles],
-    requests=[*answered_by(AccessServer), SetAgentToken],
-    on_agent=[AccessControl],
-    on_server=[ServerGuard],
-)
-
 STANDARD: Final = (
     SERVICES,
     COORDINATES,

@@ -109,6 +109,10 @@ class Caller:
         """Return whether a result may contain a name. If not, it counts as `filtered`."""
         return True
 
+    def may_see(self, need: Need) -> bool:  # noqa: ARG002
+        """Return whether a result may contain a value that needs a permission, as `may_read`."""
+        return True
+
     def reads_all(self, *resources: str) -> bool:  # noqa: ARG002
         """Return true if no name of these resources is hidden, so that no list needs a filter."""
         return True

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 
 from attrs import Factory, define
 
+from catalog.rpc.needs import Caller, Need
 from catalog.store.changes import RowChange
 from catalog.unchecked import evolve_unchecked
 
@@ -51,7 +52,7 @@ class BaseTable(Generic[Row, C]):
         key: str,
         create: Callable[[Store, Any], C],
         *,
-        visible: Callable[[Row], Any] | None = None,
+        visible: Callable[[Row], Need] | None = None,
     ) -> None:
         self.name = name
         self.row = row
@@ -64,6 +65,11 @@ class BaseTable(Generic[Row, C]):
     def key_of(self, row: Row) -> Any:
         """Return the key of a row."""
         return getattr(row, self.key) if self.key else ""
+
+    def shown(self, row: Row, caller: Caller) -> Row | None:
+        """Return a row as a subscriber may see it; `None` if it is hidden."""
+        hidden = self.visible is not None and not caller.may_see(self.visible(row))
+        return None if hidden else caller.visible(row)
 
     def topic(self, index: str = "", value: str = "") -> Topic:
         """Return the topic of the rows with a value in an index; by default, of all rows."""

@@ -76,6 +76,8 @@ class Query(Blocking, Request[Reply[T_co]]):
 
     def __init_subclass__(cls, **options: Any) -> None:
         super().__init_subclass__(**options)
+        if "run" in vars(cls) or "needs" in vars(cls):
+            cls.NEEDS = Query.NEEDS  # it reads something else than a base class that needs less
         if "__orig_bases__" in vars(cls):
             cls.RESULT = result_type_of(cls)
         elif cls.RESULT is None:

@@ -21,6 +21,7 @@ import trio
 
 from catalog.errors import ConfigError, ProtocolError
 from catalog.rpc.codec import Encoded
+from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
 from catalog.store.query import Query
@@ -82,6 +83,8 @@ class Store:
         """Counts the snapshots that were restored. After one, indexes may be lower than before."""
         self.reads: dict[Topic, int] | None = None
         """While a query runs, the topics that it has read, with their indexes."""
+        self.caller = UNRESTRICTED
+        """While a query runs, its sender; see `Table.visible`."""
         self.decoded: dict[bytes, Command[Any]] = {}
         """The commands that this server proposes now, by payload; it has decoded them already."""
         self._writable = False
@@ -114,10 +117,11 @@ class Store:
     def find(self, query: Query[T]) -> Found[T]:
         """Run a query, and note what it reads."""
         reads = self.reads = {}
+        self.caller = query.caller
         try:
             return query.run(self), max(reads.values(), default=0), tuple(reads)
         finally:
-            self.reads = None
+            self.reads, self.caller = None, UNRESTRICTED
 
     @contextmanager
     def untracked(self) -> Iterator[None]:

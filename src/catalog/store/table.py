@@ -16,6 +16,7 @@ from attrs import fields_dict, frozen, has
 
 from catalog.limits import EMPTY
 from catalog.rpc.codec import dumps, loads
+from catalog.rpc.needs import Need
 from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 from catalog.store.content import (
     ALL,
@@ -66,12 +67,15 @@ class Rows(Content[Row]):
     def get(self, key: str = "") -> Row | None:
         """Return the row with a key, or `None`."""
         self.depend(KEY, key)
-        return self._rows.get(key)
+        row = self._rows.get(key)
+        if row is None or self.table.visible is None:
+            return row
+        return row if self.db.caller.may_see(self.table.visible(row)) else None
 
     def all(self) -> tuple[Row, ...]:
         """Return all rows, sorted by key."""
         self.depend()
-        return tuple(self._rows[key] for key in sorted(self._rows))
+        return self._visible(sorted(self._rows))
 
     def where(self, index: str, value: str) -> tuple[Row, ...]:
         """Return the rows with a value in an index, sorted by key.
@@ -87,7 +91,7 @@ class Rows(Content[Row]):
         if index not in self.table.indexes:
             raise self.unknown_index(index, value)
         self.depend(index, value)
-        return tuple(self._rows[key] for key in self._groups.of((index, value)))
+        return self._visible(self._groups.of((index, value)))
 
     def put(self, row: Row) -> Row:
         """Add a row, or replace the one with its key; return the row as it is stored.
@@ -189,6 +193,13 @@ class Rows(Content[Row]):
             self._rows = {key: rebased(row, index) for key, row in self._rows.items()}
         return self
 
+    def _visible(self, keys: Iterable[str]) -> tuple[Row, ...]:
+        """Return the rows with these keys that the sender of the running query may see."""
+        rows, visible = map(self._rows.__getitem__, keys), self.table.visible
+        if visible is None:
+            return tuple(rows)
+        return tuple(row for row in rows if self.db.caller.may_see(visible(row)))
+
     def _replace(self, key: str, old: Row | None, new: Row | None) -> None:
         if old is not None:
             for group in self._groups_of(old):
@@ -221,7 +232,8 @@ class Table(BaseTable[Row, Rows[Row]]):
         key: the attribute, a text, that identifies a row; empty for a table with only one row.
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
             which `Rows.where` finds a row.
-        visible: returns the permission that a reader of a row needs.
+        visible: returns the permission that a reader of a row needs. Queries and subscriptions
+            leave out the other rows; commands see all of them.
 
     """
 
@@ -232,7 +244,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         key: str,
         indexes: Mapping[str, Callable[[Row], Iterable[str]]] = EMPTY,
         *,
-        visible: Callable[[Row], Any] | None = None,
+        visible: Callable[[Row], Need] | None = None,
     ) -> None:
         if not has(row):
             raise TypeError(f"the rows of table {name!r} need an attrs class: add @attrs.frozen")

@@ -163,7 +163,7 @@ class Transports:
         return self._network.raft.link(self._name)
 
     async def serve(self, answer: Dispatch, kinds: Iterable[type[Request[Any]]]) -> None:
-        """Dispatch the requests of other nodes until cancelled."""
+        """Answer the requests of other nodes until cancelled."""
         arrivals, streams = trio.open_memory_channel[trio.abc.Stream](float("inf"))
         serve = partial(self._serve, answer, Decoder(kinds))
         self._network.listening[self._address] = arrivals

@@ -30,7 +30,6 @@ from catalog.features.acl.requests import AgentToken
 from catalog.features.acl.resolver import NOT_FOUND, Holder, Resolver
 from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
-from catalog.features.queries.requests import ExecuteQuery
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
@@ -112,8 +111,6 @@ class Authorizer:
             if caller.holder is not before and caller.asked and not isinstance(request, Streaming):
                 caller.hidden = None  # the handler has filtered by the earlier permissions
                 result = await handler(evolve_unchecked(request, wait=INTERVAL_SECONDS_MIN))
-        if isinstance(request, ExecuteQuery) and result.value and result.value.query.token:
-            caller.holder = await self._resolver().find(result.value.query.token)
         return caller.visible(result)
 
     async def _push(self, caller: CheckedCaller, push: Push, partial_result: object) -> None:
@@ -188,11 +185,21 @@ class CheckedCaller(Caller):
         """See `Caller.may_read`."""
         self.asked = True
         shown = self.holder.permissions.allows(resource, READ, name)
-        if not shown and self.hidden is None:
-            self.hidden = Need(resource, READ, name)
+        return shown or self._reveals(Need(resource, READ, name))
+
+    def may_see(self, need: Need) -> bool:
+        """See `Caller.may_see`."""
+        self.asked = True
+        lacking = self.holder.permissions.missing(self._named(self.request, (need,)))
+        return lacking is None or self._reveals(lacking)
+
+    def _reveals(self, lacking: Need) -> bool:
+        """Note that a value needs a permission that is missing; return true to show it anyway."""
+        if self.hidden is None:
+            self.hidden = lacking
             if self._authorizer.report_only:
-                self._authorizer.report(self.request, str(_denied(self.hidden, self.holder)))
-        return shown or self._authorizer.report_only
+                self._authorizer.report(self.request, str(_denied(lacking, self.holder)))
+        return not self._enforces(lacking)
 
     def reads_all(self, *resources: str) -> bool:
         """See `Caller.reads_all`."""

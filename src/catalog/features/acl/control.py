@@ -87,14 +87,12 @@ class ServerGuard(Guard):
         self._acl = acl = config.acl
         self._authorizer = control.authorizer
         self._primary = control.primary
-        self._access = AccessServer(
-            server.replica, acl, datacenter=config.datacenter, directory=config.data_dir
-        )
+        self._access = AccessServer(server)
         self.resolver: Resolver = (
             control.remote
             if control.primary
             else ReplicaResolver(
-                server.replica,
+                server,
                 datacenter=config.datacenter,
                 default=DEFAULTS[acl.default_policy],
                 initial=acl.initial_management,

@@ -18,6 +18,7 @@ import trio
 from attrs import Factory, define, frozen
 
 import quorum
+from catalog import RunningServer
 from catalog.errors import NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
@@ -25,7 +26,6 @@ from catalog.features.acl.tables import TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
 from catalog.rpc.needs import Access
 from catalog.rpc.request import Ask
-from catalog.store.replica import Replica
 
 NOT_FOUND: Final = "ACL not found"
 CALLERS_MAX: Final = 10_000
@@ -81,7 +81,7 @@ class Resolver(Protocol):
 class ReplicaResolver:
     """Looks into the replica of a server."""
 
-    _replica: Replica
+    _server: RunningServer
     _datacenter: str
     _default: Access
     _initial: str = ""
@@ -94,25 +94,25 @@ class ReplicaResolver:
         """See `Resolver.find`."""
         if fresh:
             with trio.move_on_after(REFRESH_SECONDS), suppress(quorum.QuorumError):
-                await self._replica.barrier()
+                await self._server.barrier()
         caller = self._find(secret)
         # A replica that is still replaying its log may have tokens that were deleted long ago.
-        if caller is None or (self._replica.age == inf and secret != ANONYMOUS.secret):
+        if caller is None or (self._server.replica.age == inf and secret != ANONYMOUS.secret):
             try:
-                await self._replica.barrier()
+                await self._server.barrier()
             except quorum.QuorumError as error:
                 raise NoLeader(f"it is not known whether the token exists: {error}") from error
             caller = self._find(secret)
         if caller is None and compare_digest(secret.encode(), self._initial.encode()):
             with trio.move_on_after(REFRESH_SECONDS):
                 while (caller := self._find(secret)) is None:
-                    await self._replica.store.wait_change(TOKEN_TABLE.topic())
+                    await self._server.db.wait_change(TOKEN_TABLE.topic())
         if caller is None:
-            raise not_found(AccessTables(self._replica.store))
+            raise not_found(AccessTables(self._server.db))
         return caller
 
     def _find(self, secret: str) -> Holder | None:
-        store = self._replica.store
+        store = self._server.db
         table = AccessTables(store)
         if self._known != (state := (store.restored, table.index)):
             self._callers, self._known = {}, state
@@ -130,7 +130,7 @@ class ReplicaResolver:
     @contextmanager
     def watching(self, secret: str, ended: Callable[[], object]) -> Iterator[None]:
         """See `Resolver.watching`."""
-        store, topic = self._replica.store, TOKEN_TABLE.topic("secret", secret)
+        store, topic = self._server.db, TOKEN_TABLE.topic("secret", secret)
 
         def look() -> None:
             if AccessTables(store).by_secret(secret) is None:

@@ -17,8 +17,7 @@ from uuid import uuid4
 import trio
 
 import quorum
-from catalog.cluster.leader_task import repeat_while_leading
-from catalog.config.access import AccessConfig
+from catalog import RunningServer
 from catalog.errors import AccessDisabled, PermissionDenied
 from catalog.features.acl.requests import (
     Authorize,
@@ -43,7 +42,6 @@ from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, To
 from catalog.rpc.needs import Access
 from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
 from catalog.store.command import Applied
-from catalog.store.replica import Replica
 
 log = logging.getLogger("catalog")
 
@@ -57,14 +55,13 @@ EXPIRY_SECONDS_MIN: Final = 1.0
 class AccessServer:
     """Answers the requests about access control that are not simple reads."""
 
-    def __init__(
-        self, replica: Replica, config: AccessConfig, *, datacenter: str, directory: Path | None
-    ) -> None:
-        self._replica = replica
-        self._tables = AccessTables(replica.store)
-        self._config = config
-        self._datacenter = datacenter
-        self._reset = None if directory is None else directory / RESET_FILE
+    def __init__(self, server: RunningServer) -> None:
+        config = server.node.config
+        self._server = server
+        self._tables = AccessTables(server.db)
+        self._config = config.acl
+        self._datacenter = config.datacenter
+        self._reset = None if config.data_dir is None else config.data_dir / RESET_FILE
 
     @answers(ChangeAccess)
     async def change(self, request: ChangeAccess) -> Applied:
@@ -74,15 +71,15 @@ class AccessServer:
             own = self._tables.by_secret(request.acl_token)
             if own is not None and own.accessor == command.accessor:
                 raise ValueError("Deletion of the request's authorization token is not permitted")
-        return await self._replica.propose(command)
+        return await self._server.replica.propose(command)
 
     @answers(Bootstrap)
     async def bootstrap(self, request: Bootstrap) -> Token:
         """Create the first token."""
-        await self._replica.barrier()
+        await self._server.barrier()
         token = _management(request.secret or str(uuid4()), "Bootstrap Token (Global Management)")
         reset = None if self._reset is None else await trio.to_thread.run_sync(_number, self._reset)
-        applied = await self._replica.propose(BootstrapAccess(token, reset))
+        applied = await self._server.replica.propose(BootstrapAccess(token, reset))
         if not applied.ok:
             raise PermissionDenied(f"Permission denied: {applied.detail}")
         if reset is not None and self._reset is not None:
@@ -97,7 +94,7 @@ class AccessServer:
         """Return a token with all its policies."""
         # Without a leader, agents still need the permissions for requests that they answer alone.
         with trio.move_on_after(REFRESH_SECONDS / 2), suppress(quorum.QuorumError):
-            await self._replica.barrier()
+            await self._server.barrier()
         table, token = self._tables, self._find(request)
         place = request.valid_in or self._datacenter
         if token is None or (token.expires is not None and token.expires <= time()):
@@ -115,8 +112,9 @@ class AccessServer:
     @answers(Authorize)
     async def authorize(self, request: Authorize) -> tuple[Verdict, ...]:
         """Return what a token may do, and why."""
+        features = [one.name for one in self._server.node.features]
         for one in request.questions:
-            if one.resource not in (*NAMED, *UNNAMED):
+            if one.resource not in (*NAMED, *UNNAMED, *features):
                 known = ", ".join(sorted((*NAMED, *UNNAMED)))
                 raise ValueError(f"{one.resource!r} is not a resource; there are: {known}")
         resolved = await self.resolve(
@@ -130,26 +128,25 @@ class AccessServer:
 
     async def run(self) -> None:
         """Create the management token, and delete expired ones, while this server leads."""
-        await repeat_while_leading(
-            self._replica.server,
+        await self._server.while_leading(
             self._maintain_tokens,
-            wait_change=lambda: self._replica.store.wait_change(TOKEN_TABLE.topic()),
+            wait_change=lambda: self._server.db.wait_change(TOKEN_TABLE.topic()),
         )
 
     async def _maintain_tokens(self) -> float:
         """Do what is due; return the seconds until the next token expires."""
-        await self._replica.barrier()
+        await self._server.barrier()
         table, secret = self._tables, self._config.initial_management
         if secret and table.by_secret(secret) is None:
             token = _management(secret, "Initial Management Token")
-            await self._replica.propose(BootstrapAccess(token, table.bootstrap or None))
+            await self._server.replica.propose(BootstrapAccess(token, table.bootstrap or None))
             log.info("the management token of the configuration was created")
         now, next_expiry = time(), inf
         for token in table.tokens():
             if token.expires is None:
                 continue
             if token.expires <= now:
-                await self._replica.propose(DeleteToken(token.accessor))
+                await self._server.replica.propose(DeleteToken(token.accessor))
             else:
                 next_expiry = min(next_expiry, token.expires - now)
         return max(next_expiry, EXPIRY_SECONDS_MIN)

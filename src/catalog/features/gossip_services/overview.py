@@ -33,12 +33,12 @@ class MergedOverview:
         """Return the overview, after waiting for a change of either part."""
         if request.raft_only:
             return await self._base(request)
-        version, _, index = request.unlike.partition(".")
+        version, _, index = request.last_version.partition(".")
         report = None
         if index == self._index:
             with self._view.until_change(EVERYTHING):
-                report = await self._base(evolve(request, unlike=version))
-        report = report or await self._base(evolve(request, unlike=""))
+                report = await self._base(evolve(request, last_version=version))
+        report = report or await self._base(evolve(request, last_version=""))
         return await self._merged(unpacked(report), request) if self._index else report
 
     @property

@@ -9,10 +9,9 @@ from typing import Final
 from zlib import crc32
 
 import trio
-from attrs import Factory, define, evolve
+from attrs import evolve
 
 from catalog import Part, RunningServer
-from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import MemberHealth
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
@@ -24,7 +23,6 @@ from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE, tags_of
 from catalog.features.services.values import Instance, NodeView
 from catalog.rpc.needs import READ, Need
 from catalog.rpc.request import answers
-from catalog.store.replica import Replica
 from quorumkit.nursery import background_tasks
 
 EVENTS_SHOWN: Final = 8
@@ -35,38 +33,29 @@ FLAPPING_MINUTES: Final = 5
 """A check flaps if it makes a passing instance fail that often within this time."""
 
 
-@define(eq=False)
 class OverviewServer(Part):
     """Answers `Overview` from this server's replica and from gossip."""
 
-    _replica: Replica
-    _agents: KnownAgents
-    _wall_clock: Callable[[], float]
-    _outage: Callable[[], str]
-    """Describes why there is no leader."""
-    _summaries: dict[str, tuple[int, ServiceSummary]] = Factory(dict)
-    """The last summary of each service, with the service's index."""
-    _failures: tuple[int, list[HistoryEvent]] = Factory(lambda: (0, []))
-    """The history's index, and its events in which a passing instance began to fail."""
-
-    @classmethod
-    def of(cls, server: RunningServer) -> OverviewServer:
-        """Return the part for a server."""
-        node = server.node
-        return cls(server.replica, node.agents, node.wall_clock, server.outage)
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server
+        self._agents = server.node.agents
+        self._summaries: dict[str, tuple[int, ServiceSummary]] = {}
+        """The last summary of each service, with the service's index."""
+        self._failures: tuple[int, list[HistoryEvent]] = 0, []
+        """The history's index, and its events in which a passing instance began to fail."""
 
     @answers(Overview)
     async def overview(self, request: Overview) -> OverviewReport:
         """Return the overview, after waiting for a change if the request asks for that."""
-        await self._replica.prepare_subscriber(new=False)
+        await self._server.replica.prepare_subscriber(new=False)
         with trio.move_on_after(request.wait):
-            await self._wait_unlike(request.unlike)
-        may_read, now = request.caller.may_read, round(self._wall_clock() * 1000)
-        server, db = self._replica.server, self._replica.store
+            await self._wait_other_version(request.last_version)
+        may_read, now = request.caller.may_read, round(self._server.node.wall_clock() * 1000)
+        server, db = self._server.raft, self._server.db
         problems, nodes, hidden = [], [], set()
         if server.leader is None:
             problems.append(
-                Problem("leader", Status.CRITICAL, "there is no leader", self._outage())
+                Problem("leader", Status.CRITICAL, "there is no leader", self._server.outage())
             )
         flapping = list(self._flapping(now, may_read))
         unsteady = {one.node: [one] for one in flapping}
@@ -99,12 +88,12 @@ class OverviewServer(Part):
         return failing_first(report)
 
     def _version(self) -> str:
-        server, index = self._replica.server, self._replica.store[TIMELINE].index
+        server, index = self._server.raft, self._server.db[TIMELINE].index
         members = self._agents.known.values()
         ill = [(one.name, one.health) for one in members if one.health is not MemberHealth.ALIVE]
         return f"{index}-{crc32(repr((server.term, server.leader, ill)).encode()):x}"
 
-    async def _wait_unlike(self, version: str) -> None:
+    async def _wait_other_version(self, version: str) -> None:
         async def watch(wait_change: Callable[[], Awaitable[None]]) -> None:
             while self._version() == version:
                 await wait_change()
@@ -112,10 +101,10 @@ class OverviewServer(Part):
 
         async with background_tasks() as nursery:
             nursery.start_soon(watch, self._agents.wait_change)
-            nursery.start_soon(watch, lambda: self._replica.store.wait_change(TIMELINE.topic()))
+            nursery.start_soon(watch, lambda: self._server.db.wait_change(TIMELINE.topic()))
             seen = None
             while self._version() == version:
-                seen = await self._replica.server.wait_role_change(seen)
+                seen = await self._server.raft.wait_role_change(seen)
 
     def _health(self, view: NodeView) -> MemberHealth | None:
         """Return a node's health by gossip, which is current even without a leader."""
@@ -124,7 +113,7 @@ class OverviewServer(Part):
         return MemberHealth.FAILED if has_failed(view) else None
 
     def _node(self, view: NodeView, status: Status) -> NodeSummary:
-        db, node, health = self._replica.store, view.node, self._health(view)
+        db, node, health = self._server.db, view.node, self._health(view)
         agent = db[TIMELINE].agents.get(node.name)
         return NodeSummary(
             node.name,
@@ -138,7 +127,7 @@ class OverviewServer(Part):
 
     def _node_problems(self, view: NodeView) -> Iterator[Problem]:
         name, health = view.node.name, self._health(view)
-        if (agent := self._replica.store[TIMELINE].agents.get(name)) is not None:
+        if (agent := self._server.db[TIMELINE].agents.get(name)) is not None:
             yield from agent.problems
         yield from member_problems(name, health)
         for state in view.checks:
@@ -147,7 +136,7 @@ class OverviewServer(Part):
                 yield Problem("node", state.status, text, explain(state, name), name)
 
     def _services(self, hidden_nodes: set[str]) -> Iterator[ServiceSummary]:
-        table = self._replica.store[SERVICE_TABLE]
+        table = self._server.db[SERVICE_TABLE]
         if hidden_nodes:
             for view in map(table.view, table.tags({})):
                 if shown := [one for one in view.instances if one.node.name not in hidden_nodes]:
@@ -162,7 +151,7 @@ class OverviewServer(Part):
             yield cached[1]
 
     def _flapping(self, now_ms: int, may_read: MayRead) -> Iterator[Problem]:
-        db = self._replica.store
+        db = self._server.db
         if self._failures[0] != db[TIMELINE].index:
             failures = [
                 one

@@ -127,7 +127,7 @@ class OverviewReport:
     """The state of a data centre as one server sees it. Lists have failing items first."""
 
     version: str
-    """See `Overview.unlike`."""
+    """See `Overview.last_version`."""
     datacenter: str
     time_ms: int
     leader: str | None
@@ -152,7 +152,7 @@ class Overview(Request[OverviewReport]):
 
     consistency: ClassVar = Consistency.STALE
 
-    unlike: str = ""
+    last_version: str = ""
     """Wait until the version differs from this one. It is not an index: losing the leader changes
     the overview, but not the log."""
     wait: float = field(default=5.0, converter=seconds, validator=check_interval)
@@ -163,7 +163,7 @@ class Overview(Request[OverviewReport]):
     @property
     def wait_seconds(self) -> float:
         """See `Request.wait_seconds`."""
-        return self.wait if self.unlike else 0.0
+        return self.wait if self.last_version else 0.0
 
 
 @frozen

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
 from typing import Final
 
 import trio
-from attrs import define
 
 from catalog import Part, RunningServer
-from catalog.cluster.leader_task import check_leader, repeat_while_leading
 from catalog.features.history.requests import (
     LockHolder,
     LockHolders,
@@ -22,7 +19,6 @@ from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.rpc.request import answers
-from catalog.store.replica import Replica
 from catalog.unchecked import evolve_unchecked
 
 LOOK_SECONDS: Final = 1.0
@@ -31,29 +27,22 @@ CLOCK_STEP_SECONDS: Final = 2.0
 """The leader records its clock again after it has jumped by this much."""
 
 
-@define(eq=False)
 class HistoryServer(Part):
-    """Answers requests about the history and about locks."""
+    """Records the leader and the agents' reports, and lists the held locks."""
 
-    _replica: Replica
-    _expiry: Expiry
-    _wall_clock: Callable[[], float]
-    _clock_offset: float = inf
-    """The time of day minus trio's time, when it was last recorded."""
-
-    @classmethod
-    def of(cls, server: RunningServer) -> HistoryServer:
-        """Return the part for a server."""
-        return cls(server.replica, server.part(Expiry), server.node.wall_clock)
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server
+        self._expiry = server.part(Expiry)
+        self._wall_clock = server.node.wall_clock
+        self._clock_offset = inf
+        """The time of day minus trio's time, when it was last recorded."""
 
     async def run(self) -> None:
         """Record this server's elections and changes of the configuration, until cancelled."""
-        await repeat_while_leading(
-            self._replica.server, self._record_leader, wait_change=trio.sleep_forever
-        )
+        await self._server.while_leading(self._record_leader, wait_change=trio.sleep_forever)
 
     async def _record_leader(self) -> float:
-        server, timeline = self._replica.server, self._replica.store[TIMELINE]
+        server, timeline = self._server.raft, self._server.db[TIMELINE]
         members, now = server.statistics().members, self._wall_clock()
         record = RecordLeader(server.id, round(now * 1000), members.voters, members.learners)
         offset = now - trio.current_time()
@@ -63,7 +52,7 @@ class HistoryServer(Part):
             or evolve_unchecked(timeline.leader, time_ms=record.time_ms) != record
             or abs(offset - self._clock_offset) > CLOCK_STEP_SECONDS
         ):
-            await self._replica.propose(record)
+            await self._server.do(record)
             self._clock_offset = offset
         return LOOK_SECONDS
 
@@ -71,13 +60,13 @@ class HistoryServer(Part):
     async def report(self, request: ReportAgent) -> bool:
         """Write an agent's report to the log, unless the history has it already."""
         await self._lead()
-        db, node = self._replica.store, request.node
+        db, node = self._server.db, request.node
         if db[SERVICE_TABLE].bare_node(node) is None:
             return False
         problems = tuple(evolve_unchecked(one, node=node, service="") for one in request.problems)
         record = RecordAgent(node, request.started_ms, problems)
         if db[TIMELINE].agents.get(node) != record:
-            await self._replica.propose(record)
+            await self._server.do(record)
         return True
 
     @answers(LockHolders)
@@ -85,7 +74,7 @@ class HistoryServer(Part):
         """Return the held locks with their times."""
         await self._lead()
         may_read = request.caller.may_read
-        remaining, db = await self._expiry.remaining(), self._replica.store
+        remaining, db = await self._expiry.remaining(), self._server.db
         found = []
         for session in db[SESSION_TABLE].all():
             seconds = remaining.get(session.id)
@@ -97,5 +86,5 @@ class HistoryServer(Part):
         return tuple(sorted(found, key=lambda one: one.key))
 
     async def _lead(self) -> None:
-        check_leader(self._replica.server)
-        await self._replica.barrier()
+        self._server.check_leader()
+        await self._server.barrier()

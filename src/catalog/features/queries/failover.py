@@ -17,13 +17,15 @@ from typing import Any, Final, TypeVar
 import trio
 from attrs import evolve
 
-from catalog import Handler, Part, RunningNode, unpacked
+from catalog import Handler, Part, RunningNode, RunningServer, answers, unpacked
 from catalog.errors import CatalogError
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.table import QUERY_TABLE
 from catalog.features.queries.values import Failover, QueryResult
+from catalog.rpc.needs import HIDDEN
 from catalog.rpc.request import Ask, Request
 from catalog.store.query import Reply
+from catalog.unchecked import evolve_unchecked
 from catalog.wan.requests import Datacenter, Datacenters
 
 log = logging.getLogger("catalog")
@@ -143,3 +145,25 @@ class QueryExecution(Part):
         server = self._node.server
         query = None if server is None else server.db[QUERY_TABLE].get(query_id)
         return "" if query is None else query.token
+
+
+class QueryPermissions(Part):
+    """Executes a query with the permissions of its own token, if it has one."""
+
+    def __init__(self, server: RunningServer) -> None:
+        self._server = server
+
+    @answers(ExecuteQuery)
+    async def execute(self, request: ExecuteQuery) -> Reply[QueryResult | None]:
+        """Return the instances that the token may read, and never the token itself."""
+        reply: Reply[QueryResult | None] = await self._server.replica.read(request)
+        if reply.value is None:
+            return reply
+        query, reader = reply.value.query, request.caller
+        if query.token:
+            reader = await self._server.node.guard.caller(evolve(request, acl_token=query.token))
+            query = evolve_unchecked(query, token=HIDDEN)
+        result = evolve_unchecked(
+            reply.value, query=query, instances=reader.visible(reply.value.instances)
+        )
+        return evolve_unchecked(reply, value=result, filtered=reader.filtered)

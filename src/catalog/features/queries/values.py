@@ -118,8 +118,3 @@ class QueryResult:
     """The data centre of the instances."""
     failovers: int = 0
     """The number of other data centres that were asked."""
-
-    def visible_to(self, caller: Caller) -> QueryResult:
-        """Always hide the query's token: the permissions here are its own, not the sender's."""
-        query = evolve_unchecked(self.query, token=HIDDEN if self.query.token else "")
-        return evolve_unchecked(self, query=query, instances=caller.visible(self.instances))
