@@ -12,15 +12,16 @@ import trio
 import catalog
 from benchmarks.registry.cluster import Registry
 from benchmarks.registry.http import quantiles
-from catalog import Client, Consistency, Node, Service, Status, TtlCheck
+from catalog import Client, Consistency, Delta, Node, Service, Status, Subscription, TtlCheck
 from catalog.cluster.requests import Info
 from catalog.features.services.commands import RegisterNode, RegisterService
-from catalog.features.services.values import CheckState, Instance, View
+from catalog.features.services.values import CheckState, Instance
 from catalog.snapshots import restore, save
 from catalog.store.command import Applied, Command
 from catalog.store.transactions import batches
 from catalog.store.write import Write
-from catalog.watch.cache import Cache
+from catalog.watch.multiplexer import Direct
+from catalog.watch.requests import WatchUpdate
 
 PER_NODE = 100
 PER_SERVICE = 10
@@ -147,13 +148,17 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
 
 def cached(size: int, runs: int) -> float:
     """Time a lookup in a subscriber's copy of a service of this size, in microseconds."""
-    cache = Cache("web")
     nodes = [Node(f"node-{number}", f"10.0.0.{number + 1}") for number in range(size)]
     checks = (CheckState("c", Status.PASSING),)
     found = tuple(
         Instance(node, Service("web", port=8080), checks[0], checks, 1, 1) for node in nodes
     )
-    cache.apply(View(1, "web", found), now=0.0)
+
+    async def answer(_request: object) -> Any:
+        return WatchUpdate(Delta.of_rows(Instance, 1, found), 0.0, "epoch")
+
+    cache = Subscription("web", Direct(answer), random=Random()).without_task()
+    trio.run(cache.__anext__)
     begun = time.perf_counter()
     for _ in range(runs):
         view = cache.lookup(healthy=True)

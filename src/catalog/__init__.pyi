@@ -44,6 +44,7 @@ from catalog.features.services.checks import HttpCheck as HttpCheck
 from catalog.features.services.checks import Status as Status
 from catalog.features.services.checks import TcpCheck as TcpCheck
 from catalog.features.services.checks import TtlCheck as TtlCheck
+from catalog.features.services.subscription import Subscription as Subscription
 from catalog.features.services.values import Answer as Answer
 from catalog.features.services.values import Change as Change
 from catalog.features.services.values import CheckState as CheckState
@@ -97,4 +98,7 @@ from catalog.store.transactions import Batch as Batch
 from catalog.store.transactions import Transaction as Transaction
 from catalog.store.transactions import batches as batches
 from catalog.store.write import Write as Write
-from catalog.watch.subscriptions import Subscription as Subscription
+from catalog.watch.feed import Delta as Delta
+from catalog.watch.multiplexer import Transport as Transport
+from catalog.watch.subscriptions import BaseSubscription as BaseSubscription
+from catalog.watch.subscriptions import TableSubscription as TableSubscription

@@ -12,17 +12,21 @@ and `SessionLost` raised at its end, as in trio. See `docs/embedding.md`.
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Generic, TypeVar, overload
 
 import quorum.aio
 from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
+from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
-from catalog.features.sessions import locks
+from catalog.features.services.values import Change, View
 from catalog.rpc.request import Request
+from catalog.store.changes import RowChange
+from catalog.store.content import BaseTable
 from catalog.store.query import Query
-from catalog.watch.subscriptions import Following
+from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_asyncio import (
@@ -69,24 +73,29 @@ class LiveSession(SessionFacade[AsyncioCallers]):
 class Subscription(AsyncioIterator[V | C], Generic[V, C]):
     """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
-    def __init__(self, callers: AsyncioCallers, following: Following[V, C, Any]) -> None:
-        super().__init__(callers, following)
-        self._following = following
+    def __init__(self, callers: AsyncioCallers, inner: BaseSubscription[Any, V, C]) -> None:
+        super().__init__(callers, inner)
+        self._subscription = inner
 
     @property
     def view(self) -> Coroutine[Any, Any, V]:
         """The last known state (`await web.view`), which is updated in the background."""
-        return self._callers.wait(immediate(lambda: self._following.view))
+        return self._callers.wait(immediate(lambda: self._subscription.view))
 
     @property
     def age(self) -> Coroutine[Any, Any, float]:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
-        return self._callers.wait(immediate(lambda: self._following.age))
+        return self._callers.wait(immediate(lambda: self._subscription.age))
 
     @property
     def connected(self) -> bool:
         """True if the last request was answered."""
-        return self._following.connected
+        return self._subscription.connected
+
+
+_subscribe: Callable[..., AbstractAsyncContextManager[Subscription[Any, Any]]] = context(
+    lambda registry, *what: registry.subscribe(*what), Subscription
+)
 
 
 class Registry(Facade[AsyncioCallers, R]):
@@ -119,6 +128,12 @@ class Registry(Facade[AsyncioCallers, R]):
         """See `catalog.Registry.with_token`."""
         return Registry(self.callers, self.inner.with_token(secret))
 
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> AbstractAsyncContextManager[Subscription[tuple[T, ...], RowChange[T]]]:
+        """See `catalog.Registry.subscribe`."""
+        return _subscribe(self, table, index, value)
+
     members = awaited(client.Registry.members)
     info = awaited(client.Registry.info)
 
@@ -150,6 +165,18 @@ class Catalog(Registry[api.Catalog]):
     def with_token(self, secret: str) -> Catalog:
         """See `catalog.Catalog.with_token`."""
         return Catalog(self.callers, self.inner.with_token(secret))
+
+    @overload
+    def subscribe(self, name: str) -> AbstractAsyncContextManager[Subscription[View, Change]]: ...
+    @overload
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> AbstractAsyncContextManager[Subscription[tuple[T, ...], RowChange[T]]]: ...
+    def subscribe(
+        self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
+    ) -> AbstractAsyncContextManager[Subscription[Any, Any]]:
+        """See `catalog.Catalog.subscribe`."""
+        return _subscribe(self, name, index, value)
 
     register = awaited(api.Catalog.register)
     deregister = awaited(api.Catalog.deregister)
@@ -184,7 +211,6 @@ class Catalog(Registry[api.Catalog]):
     lock = context(api.Catalog.lock, Held)
     semaphore = context(api.Catalog.semaphore, Held)
     elected = context(api.Catalog.elected, Held)
-    subscribe = context(api.Catalog.subscribe, Subscription)
     subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
 
 

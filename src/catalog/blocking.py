@@ -17,16 +17,21 @@ timeouts: `within` limits entering a block, and `fail_after` limits all calls in
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, Generic, TypeVar, overload
 
 import quorum.blocking
 from catalog import agent, api, client, node, remote, replicated, standard
 from catalog import open as opening
+from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
-from catalog.features.sessions import locks
+from catalog.features.services.values import Change, View
 from catalog.rpc.request import Request
+from catalog.store.changes import RowChange
+from catalog.store.content import BaseTable
 from catalog.store.query import Query
-from catalog.watch.subscriptions import Following
+from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
 from quorumkit.bridge.from_threads import (
@@ -77,24 +82,29 @@ class LiveSession(SessionFacade[ThreadCallers]):
 class Subscription(ThreadIterator[V | C], Generic[V, C]):
     """An iterator over the updates of a subscription; see `catalog.Subscription`."""
 
-    def __init__(self, callers: ThreadCallers, following: Following[V, C, Any]) -> None:
-        super().__init__(callers, following)
-        self._following = following
+    def __init__(self, callers: ThreadCallers, inner: BaseSubscription[Any, V, C]) -> None:
+        super().__init__(callers, inner)
+        self._subscription = inner
 
     @property
     def view(self) -> V:
         """The last known state, which is updated in the background."""
-        return self._callers.wait(immediate(lambda: self._following.view))
+        return self._callers.wait(immediate(lambda: self._subscription.view))
 
     @property
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
-        return self._callers.wait(immediate(lambda: self._following.age))
+        return self._callers.wait(immediate(lambda: self._subscription.age))
 
     @property
     def connected(self) -> bool:
         """True if the last request was answered."""
-        return self._following.connected
+        return self._subscription.connected
+
+
+_subscribe: Callable[..., AbstractContextManager[Subscription[Any, Any]]] = context(
+    lambda registry, *what: registry.subscribe(*what), Subscription
+)
 
 
 class Registry(Facade[ThreadCallers, R]):
@@ -127,6 +137,12 @@ class Registry(Facade[ThreadCallers, R]):
         """See `catalog.Registry.with_token`."""
         return Registry(self.callers, self.inner.with_token(secret))
 
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> AbstractContextManager[Subscription[tuple[T, ...], RowChange[T]]]:
+        """See `catalog.Registry.subscribe`."""
+        return _subscribe(self, table, index, value)
+
     members = blocking(client.Registry.members)
     info = blocking(client.Registry.info)
 
@@ -158,6 +174,18 @@ class Catalog(Registry[api.Catalog]):
     def with_token(self, secret: str) -> Catalog:
         """See `catalog.Catalog.with_token`."""
         return Catalog(self.callers, self.inner.with_token(secret))
+
+    @overload
+    def subscribe(self, name: str) -> AbstractContextManager[Subscription[View, Change]]: ...
+    @overload
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> AbstractContextManager[Subscription[tuple[T, ...], RowChange[T]]]: ...
+    def subscribe(
+        self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
+    ) -> AbstractContextManager[Subscription[Any, Any]]:
+        """See `catalog.Catalog.subscribe`."""
+        return _subscribe(self, name, index, value)
 
     register = blocking(api.Catalog.register)
     deregister = blocking(api.Catalog.deregister)
@@ -192,7 +220,6 @@ class Catalog(Registry[api.Catalog]):
     lock = context(api.Catalog.lock, Held)
     semaphore = context(api.Catalog.semaphore, Held)
     elected = context(api.Catalog.elected, Held)
-    subscribe = context(api.Catalog.subscribe, Subscription)
     subscribe_keys = context(api.Catalog.subscribe_keys, Subscription)
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator
+from functools import cached_property
 from random import Random
 from typing import Any, Final, Generic, TypeVar
 
@@ -21,9 +22,12 @@ from catalog.cluster.requests import Info, Member, Members
 from catalog.errors import ServersNeeded, Unavailable
 from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Command
+from catalog.store.content import BaseTable
 from catalog.store.query import Query, Reply
 from catalog.store.write import Write
 from catalog.unchecked import evolve_unchecked
+from catalog.watch.multiplexer import Direct, Multiplexer, Transport
+from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
 
 T = TypeVar("T")
@@ -91,6 +95,30 @@ class Registry(ABC):
         Results between two steps of the iterator are skipped. While no server answers, it waits.
         """
         return Results(self, query)
+
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> Subscribing[TableSubscription[T]]:
+        """Follow the rows of a table, or those with a value in an index: all, then each change.
+
+        async with registry.subscribe(WORKERS, "model", "h100") as workers:
+            async for update in workers:  # a tuple of rows, then RowChanges
+                print(workers.view)
+
+        Unlike `watch`, it transfers only the changes. The index `"key"` selects one row. After a
+        lost connection it continues with another server, without a gap; until then `view` still
+        answers, and `age` says how old it is. No block is needed for the changes alone.
+
+        The iterator raises `PermissionDenied`, or `ValueError` if the servers have no such table or
+        index. The subscription keeps trying after both.
+        """
+        one = TableSubscription(table, index, value, self._transport, random=self.random)
+        return Subscribing(one, self.nursery)
+
+    @cached_property
+    def _transport(self) -> Transport:
+        """Carries the requests of all subscriptions."""
+        return Multiplexer(self.ask, self.nursery) if self.multiplexed else Direct(self.ask)
 
     async def members(self) -> tuple[Member, ...]:
         """Return all members that the node knows by gossip, including itself, sorted by name."""

@@ -16,26 +16,31 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import cached_property, partial
 from time import time_ns
-from typing import TypedDict, Unpack
+from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
 
 import trio
 
 from catalog.client import Registry
 from catalog.errors import CatalogError, Indeterminate, NotRegistered, Unavailable
-from catalog.features.gossip_services.mixed import MixedTransport
 from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.kv.queries import Get
+from catalog.features.kv.subscription import KeySubscription
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.local.requests import Deregister, Register
+from catalog.features.services.mixed import GossipNames, MixedSubscription
+from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import Service
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc.request import Consistency
+from catalog.store.content import PREFIX, BaseTable
 from catalog.watch.background import background_task
-from catalog.watch.multiplexer import Direct, Multiplexer, Transport
-from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
+from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
 
 log = logging.getLogger("catalog")
+
+T = TypeVar("T")
 
 
 DEREGISTER_SECONDS = 2.0
@@ -59,12 +64,18 @@ class ContextManagers(Registry):
     """The context managers of a `Catalog`."""
 
     @cached_property
-    def _transport(self) -> Transport:
-        """Carries the requests of all subscriptions."""
-        raft = Multiplexer(self.ask, self.nursery) if self.multiplexed else Direct(self.ask)
-        return MixedTransport(raft, self.ask, self.nursery)
+    def _gossip_names(self) -> GossipNames:
+        return GossipNames(self.ask, self.nursery)
 
-    def subscribe(self, name: str) -> Subscribing[Subscription]:
+    @overload
+    def subscribe(self, name: str) -> Subscribing[Subscription]: ...
+    @overload
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> Subscribing[TableSubscription[T]]: ...
+    def subscribe(
+        self, name: str | BaseTable[Any, Any], index: str = "", value: str = ""
+    ) -> Subscribing[Any]:
         """Follow a service: first all its instances, then each change.
 
         async with catalog.subscribe("web") as web:
@@ -74,8 +85,12 @@ class ContextManagers(Registry):
         After a lost connection the subscription continues with another server, without a gap. Until
         then `web.view` still answers, and `web.age` says how old it is. No block is needed for the
         changes alone: `async for news in catalog.subscribe("web")`.
+
+        With a table in place of the name, see `Registry.subscribe`.
         """
-        one = Subscription(name, self._transport, random=self.random)
+        if isinstance(name, BaseTable):
+            return super().subscribe(name, index, value)
+        one = MixedSubscription(name, self._transport, self._gossip_names, random=self.random)
         return Subscribing(one, self.nursery)
 
     def subscribe_keys(self, prefix: str = "") -> Subscribing[KeySubscription]:
@@ -88,7 +103,7 @@ class ContextManagers(Registry):
         After a lost connection it continues without a gap. Of several changes of a key since the
         last answer only the last one is reported.
         """
-        one = KeySubscription(prefix, self._transport, random=self.random)
+        one = KeySubscription(KEY_TABLE, PREFIX, prefix, self._transport, random=self.random)
         return Subscribing(one, self.nursery)
 
     @asynccontextmanager

@@ -18,7 +18,6 @@ from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, Se
 from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog.features.events.user_events import UserEvents
 from catalog.features.gossip_services.replication import GossipReplication
-from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history import HISTORY
 from catalog.features.kv.commands import (
     Acquire,
@@ -51,7 +50,14 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.lockout import LockoutCheck
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.queries import (
+    Checks,
+    GetNode,
+    GossipServices,
+    Lookup,
+    Nodes,
+    Services,
+)
 from catalog.features.services.reconciler import Reconciler
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from catalog.features.gossip_services.requests import GossipServices
+from catalog.features.services.queries import GossipServices
 from catalog.rpc.request import handlers_of
 from catalog.store.command import Command
 from catalog.store.query import Reply

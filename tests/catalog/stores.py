@@ -9,15 +9,16 @@ from catalog import STANDARD, Applied, Command, Feature, Store
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.features.kv.values import KeyValue
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
-from catalog.features.services.values import Change, NodeView, Update, View
+from catalog.features.services.values import Change, NodeView, View
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.features.sessions.values import Session
 from catalog.server import CLUSTER
 from catalog.store.content import Topic
 from catalog.store.schema import Schema
 from catalog.store.write import encode
+from catalog.watch.feed import Delta, Feed
 from quorum.core.messages import Entries
 
 FEATURES = (CLUSTER, *STANDARD)
@@ -85,8 +86,10 @@ class Registry(Store):
         found = self[SERVICE_TABLE].changes(BY_SERVICE, name, after)
         return found and tuple(Change(one.index, one.kind, one.row) for one in found)
 
-    def update(self, name: str, after: int) -> Update:
-        return self[SERVICE_TABLE].update(name, after)
+    def delta(self, name: str, after: int | None) -> Delta:
+        """Return what a subscriber to a service gets."""
+        return Feed(self, SERVICE_TABLE.topic(BY_SERVICE, name)).delta(after)
 
-    def key_update(self, prefix: str, after: int | None) -> KeyDelta:
-        return self[KEY_TABLE].update(prefix, after)
+    def key_delta(self, prefix: str, after: int | None) -> Delta:
+        """Return what a subscriber to a prefix gets."""
+        return Feed(self, KEY_TABLE.topic("prefix", prefix)).delta(after)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from catalog.features.acl.permissions import Permissions
 from catalog.features.kv.values import KeyValue
 from catalog.rpc import serving
-from catalog.watch.requests import FollowedNews
+from catalog.watch.requests import WatchBatch
 from tests.sabotage.rows import Named, broken
 
 MODEL = Named(
@@ -36,7 +36,7 @@ def prefix_decided_like_a_name(patch):
 @broken(Named(REVOKED))
 def subscription_not_checked(patch):
     """A subscription gets its results whatever the token permits by then."""
-    patch.delattr(FollowedNews, "visible_to")
+    patch.delattr(WatchBatch, "visible_to")
 
 
 @broken(Named("tests/catalog/config/test_tls.py::test_a_caller_needs_its_role_in_this_data_centre"))

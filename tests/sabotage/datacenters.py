@@ -19,7 +19,7 @@ from catalog.rpc.forward import Forwarder
 from catalog.rpc.request import Answerer
 from catalog.store.write import Write
 from catalog.wan.pool import Pool
-from catalog.watch.requests import Follow, FollowKeys
+from catalog.watch.requests import Watch
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
 
@@ -64,7 +64,7 @@ def subscribed_locally(patch: pytest.MonkeyPatch) -> None:
     ask = Scoped.ask
 
     async def sabotaged(catalog: Any, request: Any) -> Any:
-        if isinstance(request, Follow | FollowKeys) and request.after is not None:
+        if isinstance(request, Watch) and request.after is not None:
             return await catalog._inner.ask(request)
         return await ask(catalog, request)
 

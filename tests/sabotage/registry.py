@@ -34,7 +34,7 @@ from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
-from catalog.watch.subscriptions import Following
+from catalog.watch.subscriptions import BaseSubscription
 from tests.sabotage import datacenters
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import Named, Row, broken
@@ -150,12 +150,12 @@ def age_hidden(patch: pytest.MonkeyPatch) -> None:
 )
 def age_counts_from_arrival(patch: pytest.MonkeyPatch) -> None:
     """The age of a result ignores the time for which the client was paused."""
-    take = Following._take
+    take = BaseSubscription._take
 
     def sabotaged(following: Any, news: Any, *, asked: float) -> bool:
         return take(following, evolve(news, held=inf), asked=asked)
 
-    patch.setattr(Following, "_take", sabotaged)
+    patch.setattr(BaseSubscription, "_take", sabotaged)
 
 
 @broken(RegistryRuns("Index"))
@@ -199,7 +199,7 @@ def history_complete_after_restore(patch: pytest.MonkeyPatch) -> None:
 )
 def repeated_poll_accepted(patch: pytest.MonkeyPatch) -> None:
     """A server continues a session although the answer to a poll was lost."""
-    patch.setattr("catalog.watch.server.Client.accepts", lambda *_: True)
+    patch.setattr("catalog.watch.server.Subscriber.accepts", lambda *_: True)
 
 
 @broken(

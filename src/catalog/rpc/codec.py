@@ -191,6 +191,37 @@ class Encoded:
     """`None` in a received message, until the agent that needs the value has decoded it."""
 
 
+@define(eq=False)
+class Deferred:
+    """A field whose type only its sender and its receiver know.
+
+    It is encoded when it is first sent, and decoded when it is first read. So all receivers share
+    one encoding, and one in the sender's process needs none.
+    """
+
+    value: Any = None
+    kind: Any = None
+    data: bytes | None = field(default=None, repr=False)
+
+    def encoded(self) -> bytes:
+        """Return the value as bytes; raise `ProtocolError` as `dumps` does."""
+        if self.data is None:
+            self.data = dumps(self.value, self.kind)
+        return self.data
+
+    def decoded(self, kind: Any) -> Any:
+        """Return the value, which has this type; raise `ProtocolError` as `loads` does."""
+        if self.kind is None:
+            self.value, self.kind = loads(self.encoded(), kind), kind
+        return self.value
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Deferred) and self.encoded() == other.encoded()
+
+    def __hash__(self) -> int:
+        return hash(self.encoded())
+
+
 def _name(kind: Any) -> str:
     return kind.name if isinstance(kind, Format) else getattr(kind, "__name__", "value")
 
@@ -255,6 +286,10 @@ def _structure_encoded(value: object, _: Any) -> Encoded:
     if not isinstance(value, bytes):
         raise TypeError(f"expected an encoded value, not {value!r:.100}")
     return Encoded(value)
+
+
+def _structure_deferred(value: object, kind: Any) -> Deferred:
+    return Deferred(data=_structure_encoded(value, kind).data)
 
 
 class Cache(dict[Any, Any]):
@@ -358,6 +393,8 @@ def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
     converter.register_unstructure_hook(float, lambda one: float(one) if type(one) is int else one)
     converter.register_structure_hook(Encoded, _structure_encoded)
     converter.register_unstructure_hook(Encoded, lambda value: value.data)
+    converter.register_structure_hook(Deferred, _structure_deferred)
+    converter.register_unstructure_hook(Deferred, Deferred.encoded)
     converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
     converter.register_structure_hook_factory(_is_mapping, _mapping_hook)
     converter.register_unstructure_hook_factory(_is_mapping, _plain_mapping)

@@ -53,12 +53,14 @@ class BaseTable(Generic[Row, C]):
         create: Callable[[Store, Any], C],
         *,
         visible: Callable[[Row], Need] | None = None,
+        watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
         self.name = name
         self.row = row
         self.key = key
         self.create = create
         self.visible = visible
+        self.watch_needs = watch_needs
         self.change_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
         self.commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
 

@@ -18,18 +18,13 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 
-from catalog.features.kv.table import KEY_TABLE
-from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.store.command import Applied, Command, Refusal
-from catalog.store.content import PREFIX, Topic
 from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
 from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
-from catalog.unchecked import evolve_unchecked
-from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
 from quorum import NotLeader, ProposalError, QuorumError, Server
 
 log = logging.getLogger("catalog")
@@ -207,33 +202,3 @@ class Replica:
         except ProposalError:
             return False  # without a leader this replica may just be behind
         return index > self.store.applied
-
-    def news(self, request: Follow | FollowKeys, after: int | None) -> News | KeyNews:
-        """Return the changes of a subscription after an index, which may be none."""
-        store = self.store
-        if isinstance(request, FollowKeys):
-            return KeyNews(store[KEY_TABLE].update(request.prefix, after), self.age, self.epoch)
-        if after is None:
-            return News(store[SERVICE_TABLE].view(request.name), self.age, self.epoch)
-        return News(store[SERVICE_TABLE].update(request.name, after), self.age, self.epoch)
-
-    @answers(Follow, FollowKeys)
-    async def follow(self, request: Follow | FollowKeys) -> News | KeyNews:
-        """Return the changes that a subscriber does not have, after waiting for some."""
-        begun = trio.current_time()
-        await self.prepare_subscriber(new=request.after is None)
-        news = self.news(request, request.after)
-        if not news.size:
-            with trio.move_on_after(request.wait):
-                while not news.size:
-                    await self.store.wait_change(topic_of(request))
-                    news = self.news(request, request.after)
-            news = self.news(request, request.after)
-        return evolve_unchecked(news, held=trio.current_time() - begun)
-
-
-def topic_of(request: Follow | FollowKeys) -> Topic:
-    """Return the topic whose changes a subscriber waits for."""
-    if isinstance(request, Follow):
-        return SERVICE_TABLE.topic(BY_SERVICE, request.name)
-    return KEY_TABLE.topic(PREFIX, request.prefix)

@@ -234,6 +234,8 @@ class Table(BaseTable[Row, Rows[Row]]):
             which `Rows.where` finds a row.
         visible: returns the permission that a reader of a row needs. Queries and subscriptions
             leave out the other rows; commands see all of them.
+        watch_needs: takes an index and a value, and returns the permissions for a subscription to
+            these rows. By default it needs read access to the feature, unless there is `visible`.
 
     """
 
@@ -245,6 +247,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         indexes: Mapping[str, Callable[[Row], Iterable[str]]] = EMPTY,
         *,
         visible: Callable[[Row], Need] | None = None,
+        watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
         if not has(row):
             raise TypeError(f"the rows of table {name!r} need an attrs class: add @attrs.frozen")
@@ -253,6 +256,6 @@ class Table(BaseTable[Row, Rows[Row]]):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
         if indexes.keys() & {"", KEY}:
             raise ValueError(f"an index of table {name!r} cannot be named '' or {KEY!r}")
-        super().__init__(name, row, key, Rows, visible=visible)
+        super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs)
         self.indexes = dict(indexes)
         self.has_log_indexes = "modify_index" in fields

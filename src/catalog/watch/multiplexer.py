@@ -1,4 +1,4 @@
-"""Carries all subscriptions of a client in one stream of changes; see `FollowMany`.
+"""Carries all subscriptions of a client in one stream of changes; see `WatchMany`.
 
 The server pushes each change as a partial result of the client's poll. Idle subscriptions cost
 almost nothing, however many there are: one poll every few seconds is the keepalive for all of them.
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from itertools import count, islice
 from math import inf
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Final, Protocol, TypeAlias
 from uuid import uuid4
 
 import trio
@@ -17,9 +17,11 @@ from attrs import define, field
 from catalog.errors import CatalogError, PermissionDenied, ServersNeeded, Unavailable
 from catalog.limits import DURATION_SECONDS_MAX
 from catalog.rpc.codec import unpacked
+from catalog.rpc.errors import raised
 from catalog.rpc.request import Ask
+from catalog.store.content import Topic
 from catalog.unchecked import evolve_unchecked
-from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
+from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.errors import first_error
 
 SIGN_OF_LIFE_SECONDS: Final = 5.0
@@ -27,25 +29,24 @@ SIGN_OF_LIFE_SECONDS: Final = 5.0
 REQUESTS_MAX: Final = 1000
 """New subscriptions that are sent together."""
 
-Request: TypeAlias = Follow | FollowKeys
-Position: TypeAlias = tuple[type[Request], str, int | None, float]
-"""The kind of a request, its service or prefix, and its fields `after` and `wait`."""
+Position: TypeAlias = tuple[Topic, int | None, float]
+"""The topic of a request, and its fields `after` and `wait`."""
 
 
 class Receiver(Protocol):
     """The function of a subscription that takes its changes."""
 
-    def __call__(self, news: Any, /, *, asked: float) -> bool:
+    def __call__(self, update: WatchUpdate, /, *, asked: float) -> bool:
         """Take the answer to a request that was sent at `asked`; return whether to continue."""
 
 
 class Transport(Protocol):
-    """A way to have `Follow` and `FollowKeys` requests answered."""
+    """A way to have `Watch` requests answered."""
 
     wait: float
-    """Seconds after which a request should return without news."""
+    """Seconds after which a request should return without changes."""
 
-    async def follow(self, request: Request, receiver: Receiver) -> None:
+    async def follow(self, request: Watch, receiver: Receiver) -> None:
         """Give the receiver one or more consecutive answers; its errors are raised here."""
 
     def current(self, receiver: Receiver) -> float:
@@ -60,7 +61,7 @@ class Direct:
     def __init__(self, ask: Ask) -> None:
         self._ask = ask
 
-    async def follow(self, request: Request, receiver: Receiver) -> None:
+    async def follow(self, request: Watch, receiver: Receiver) -> None:
         """See `Transport.follow`."""
         asked = trio.current_time()
         receiver(await self._ask(request), asked=asked)
@@ -78,13 +79,13 @@ class Multiplexer:
     def __init__(self, ask: Ask, nursery: trio.Nursery) -> None:
         self._ask = ask
         self._nursery = nursery
-        self._session: Session | None = None
+        self._session: WatchSession | None = None
 
-    async def follow(self, request: Request, receiver: Receiver) -> None:
+    async def follow(self, request: Watch, receiver: Receiver) -> None:
         """See `Transport.follow`."""
         session = self._session
         if session is None or session.ended:
-            session = self._session = Session(self._ask)
+            session = self._session = WatchSession(self._ask)
             self._nursery.start_soon(session.run)
         await session.follow(request, receiver)
 
@@ -94,7 +95,7 @@ class Multiplexer:
 
 
 @define(eq=False)
-class Feed:
+class SharedWatch:
     """A subscription at the server, and the receivers that share it."""
 
     number: int
@@ -106,14 +107,14 @@ class Feed:
 
 @define(eq=False)
 class Follower:
-    """A task that waits in `Session.follow`."""
+    """A task that waits in `WatchSession.follow`."""
 
-    feed: Feed
+    shared: SharedWatch
     done: trio.Event = field(factory=trio.Event)
-    error: CatalogError | None = None
+    error: Exception | None = None
 
 
-class Session:
+class WatchSession:
     """The subscriptions that one server has; it ends after the last of them, or with an error."""
 
     def __init__(self, ask: Ask) -> None:
@@ -121,10 +122,10 @@ class Session:
         self._ask = ask
         self._id = uuid4().hex
         self._numbers = count(1)
-        self._feeds: dict[int, Feed] = {}
-        self._by_position: dict[Position, Feed] = {}
+        self._shared: dict[int, SharedWatch] = {}
+        self._by_position: dict[Position, SharedWatch] = {}
         self._followers: dict[Receiver, Follower] = {}
-        self._new: dict[int, Request] = {}
+        self._new: dict[int, Watch] = {}
         """The subscriptions that the server does not have yet, by number."""
         self._cancelled: list[int] = []
         self._wakeup = trio.Event()
@@ -132,18 +133,17 @@ class Session:
         self._current = -inf
         """When the server was last known to have no further changes."""
 
-    async def follow(self, request: Request, receiver: Receiver) -> None:
+    async def follow(self, request: Watch, receiver: Receiver) -> None:
         """See `Transport.follow`."""
-        subject = request.name if isinstance(request, Follow) else request.prefix
-        position = type(request), subject, request.after, request.wait
-        feed = self._by_position.get(position)
+        position = request.topic, request.after, request.wait
+        shared = self._by_position.get(position)
         # A new subscriber must see its own writes, so it cannot share a request that was sent.
-        if feed is None or (request.after is None and feed.number not in self._new):
-            feed = self._by_position[position] = Feed(next(self._numbers), position)
-            self._feeds[feed.number], self._new[feed.number] = feed, request
+        if shared is None or (request.after is None and shared.number not in self._new):
+            shared = self._by_position[position] = SharedWatch(next(self._numbers), position)
+            self._shared[shared.number], self._new[shared.number] = shared, request
             self._wakeup.set()
-        feed.receivers[receiver] = None
-        follower = self._followers[receiver] = Follower(feed)
+        shared.receivers[receiver] = None
+        follower = self._followers[receiver] = Follower(shared)
         try:
             await follower.done.wait()
         finally:
@@ -155,7 +155,7 @@ class Session:
     def current(self, receiver: Receiver) -> float:
         """See `Transport.current`."""
         follower = self._followers.get(receiver)
-        return self._current if follower and follower.feed.accepted <= self._current else -inf
+        return self._current if follower and follower.shared.accepted <= self._current else -inf
 
     async def run(self) -> None:
         """Poll until no subscription is left, or the server is lost."""
@@ -165,8 +165,8 @@ class Session:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._keep_subscribing)
                 for poll in count(2):
-                    await self._exchange(FollowMany(self._id, poll, wait=SIGN_OF_LIFE_SECONDS))
-                    if not self._feeds:
+                    await self._exchange(WatchMany(self._id, poll, wait=SIGN_OF_LIFE_SECONDS))
+                    if not self._shared:
                         break
                 self.ended = True
                 nursery.cancel_scope.cancel()
@@ -191,15 +191,14 @@ class Session:
 
     async def _subscribe(self, *, poll: int) -> None:
         """Tell the server which subscriptions have started and which have ended."""
-        new = {number: self._new.pop(number) for number in list(islice(self._new, REQUESTS_MAX))}
-        services = tuple((key, one) for key, one in new.items() if isinstance(one, Follow))
-        prefixes = tuple((key, one) for key, one in new.items() if isinstance(one, FollowKeys))
+        numbers = list(islice(self._new, REQUESTS_MAX))
+        added = tuple((number, self._new.pop(number)) for number in numbers)
         cancelled, self._cancelled = tuple(self._cancelled), []
-        await self._exchange(FollowMany(self._id, poll, services, prefixes, cancelled))
-        for feed in filter(None, map(self._feeds.get, new)):
-            feed.accepted = trio.current_time()
+        await self._exchange(WatchMany(self._id, poll, added, cancelled))
+        for shared in filter(None, map(self._shared.get, numbers)):
+            shared.accepted = trio.current_time()
 
-    async def _exchange(self, request: FollowMany) -> None:
+    async def _exchange(self, request: WatchMany) -> None:
         asked = trio.current_time()
 
         async def push(result: object) -> None:
@@ -207,51 +206,50 @@ class Session:
 
         self._take(await self._ask(evolve_unchecked(request, push=push)), asked)
 
-    def _take(self, answer: FollowedNews, asked: float) -> None:
+    def _take(self, answer: WatchBatch, asked: float) -> None:
         if not answer.known:
             raise Unavailable("another server answers now, or an answer was lost")
         self._id = answer.session or self._id
         # The answer has aged in transit, or while this process was paused. Only the time that the
         # server held the request is known, so count all the rest as the return trip.
         answered = min(asked + answer.held, trio.current_time())
-        results: tuple[tuple[int, News | KeyNews], ...] = answer.services + answer.prefixes
-        for number, news in results:
-            if number in self._feeds:
-                self._deliver(self._feeds[number], news, answered)
-        for number, reason in answer.denied:
-            if number in self._feeds:
-                for receiver in list(self._feeds[number].receivers):
-                    self._release(receiver, PermissionDenied(reason))
+        for number, update in answer.updates:
+            if number in self._shared:
+                self._deliver(self._shared[number], update, answered)
+        for number, code, text in answer.failed:
+            if number in self._shared:
+                for receiver in list(self._shared[number].receivers):
+                    self._release(receiver, raised(code, text))
         self._current = max(self._current, answered - answer.age)
 
-    def _deliver(self, feed: Feed, news: News | KeyNews, answered: float) -> None:
-        """Give changes to the receivers of a feed, and advance its position.
+    def _deliver(self, shared: SharedWatch, update: WatchUpdate, answered: float) -> None:
+        """Give changes to the receivers of a subscription, and advance its position.
 
-        If another feed has the new position, the receivers are released, so that they join it.
+        If another one has the new position, the receivers are released, so that they join it.
         """
-        self._forget_position(feed)
-        feed.position = (*feed.position[:2], news.update.index, Multiplexer.wait)
-        redundant = self._by_position.setdefault(feed.position, feed) is not feed
-        for receiver in list(feed.receivers):
+        self._forget_position(shared)
+        shared.position = (shared.position[0], update.delta.index, Multiplexer.wait)
+        redundant = self._by_position.setdefault(shared.position, shared) is not shared
+        for receiver in list(shared.receivers):
             try:
-                if not receiver(news, asked=answered) or redundant:
+                if not receiver(update, asked=answered) or redundant:
                     self._release(receiver)
             except CatalogError as error:
                 self._release(receiver, error)
 
-    def _release(self, receiver: Receiver, error: CatalogError | None = None) -> None:
-        """End a call of `follow`, and cancel its feed if no other receiver needs it."""
+    def _release(self, receiver: Receiver, error: Exception | None = None) -> None:
+        """End a call of `follow`, and cancel its subscription if no other receiver needs it."""
         follower = self._followers.pop(receiver)
-        follower.error, feed = error, follower.feed
+        follower.error, shared = error, follower.shared
         follower.done.set()
-        del feed.receivers[receiver]
-        if not feed.receivers:
-            self._forget_position(feed)
-            del self._feeds[feed.number]
-            if self._new.pop(feed.number, None) is None:
-                self._cancelled.append(feed.number)
+        del shared.receivers[receiver]
+        if not shared.receivers:
+            self._forget_position(shared)
+            del self._shared[shared.number]
+            if self._new.pop(shared.number, None) is None:
+                self._cancelled.append(shared.number)
                 self._wakeup.set()
 
-    def _forget_position(self, feed: Feed) -> None:
-        if self._by_position.get(feed.position) is feed:
-            del self._by_position[feed.position]
+    def _forget_position(self, shared: SharedWatch) -> None:
+        if self._by_position.get(shared.position) is shared:
+            del self._by_position[shared.position]

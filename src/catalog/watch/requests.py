@@ -1,142 +1,100 @@
-"""The requests with which subscribers follow changes."""
+"""The requests with which subscribers follow feeds."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import inf
 from typing import Any
 
 from attrs import field, frozen
 
-from catalog.features.kv.values import KeyDelta
-from catalog.features.services.values import (
-    Delta,
-    Update,
-    View,
-)
-from catalog.limits import (
-    check_interval,
-    check_name,
-    check_text,
-    seconds,
-)
-from catalog.rpc.needs import FILTERED, READ, Caller, Need, need
+from catalog.errors import PermissionDenied
+from catalog.limits import check_interval, check_name, check_text, seconds
+from catalog.rpc.errors import fault_of
+from catalog.rpc.needs import FILTERED, Caller, Need
 from catalog.rpc.request import Blocking, Push, Request, Streaming, request
+from catalog.store.content import Topic
 from catalog.unchecked import evolve_unchecked
+from catalog.watch.feed import Delta, Feed
 
 
 @frozen
-class News:
-    """The result of `Follow`."""
+class WatchUpdate:
+    """The result of `Watch`."""
 
-    update: Update
+    delta: Delta
     age: float
-    """See `Answer.age`."""
+    """See `Reply.age`."""
     epoch: str
-    """Identifies the log that the indexes belong to; it changes if the cluster is founded again."""
+    """Identifies the log that the indexes belong to; it changes with each new bootstrap."""
     held: float = 0.0
     """Seconds for which the server held the request; the remaining time was spent on the way."""
 
-    @property
-    def size(self) -> int:
-        """The number of instances in the update; 0 if there is no news."""
-        match self.update:
-            case Delta(changes=changes):
-                return len(changes)
-            case View(instances=instances):
-                return len(instances) + 1  # an empty view is news as well
+    def visible_to(self, caller: Caller) -> WatchUpdate:
+        """See `Feed.visible`."""
+        assert self.delta.feed is not None, "the server that made a delta filters it"
+        return evolve_unchecked(self, delta=self.delta.feed.visible(self.delta, caller))
 
 
+def _needs_of_watch(request: Watch, server: Any) -> Iterable[Need]:
+    return Feed(server.db, request.topic).needs()
+
+
+@request(needs=_needs_of_watch)
 @frozen
-class KeyNews:
-    """The result of `FollowKeys`."""
+class Watch(Blocking, Request[WatchUpdate]):
+    """Wait for changes of the rows that have a value in an index of a table, and return them.
 
-    update: KeyDelta
-    age: float
-    """See `Answer.age`."""
-    epoch: str
-    """See `News.epoch`."""
-    held: float = 0.0
-    """See `News.held`."""
+    `ValueError` if there is no such table or index.
+    """
 
-    @property
-    def size(self) -> int:
-        """The number of keys in the update; 0 if there is no news."""
-        update = self.update
-        return len(update.changed) + len(update.deleted) + update.whole
-
-
-def _needs_of_follow(request: Follow, _node: object) -> tuple[Need, ...]:
-    """Return the needs of a subscription; a copy with gaps for some nodes could not be updated."""
-    return Need("service", READ, request.name), Need("node", READ, "", below=True)
-
-
-@request(needs=_needs_of_follow)
-@frozen
-class Follow(Blocking, Request[News]):
-    """Wait for changes of a service, and return them."""
-
-    name: str = field(validator=check_name)
-    after: int | None
-    """The index up to which the subscriber has the changes; `None`: return all instances."""
+    table: str = field(validator=check_name)
+    index: str = field(default="", validator=check_text)
+    """Empty for all rows of the table."""
+    value: str = field(default="", validator=check_text)
+    after: int | None = None
+    """The log index up to which the subscriber has the changes; `None`: return all rows."""
     wait: float = field(default=10.0, converter=seconds, validator=check_interval)
     """Seconds after which an empty update is returned, as a sign of life."""
-    merged: bool = False
-    """True if `after` is the index of a result with gossip instances, not of the log."""
 
-
-@request(needs=need("key", READ, "prefix", below=True))
-@frozen
-class FollowKeys(Blocking, Request[KeyNews]):
-    """Wait for changes of the keys that start with a prefix, and return them."""
-
-    prefix: str = field(validator=check_text)
-    after: int | None
-    """See `Follow.after`."""
-    wait: float = field(default=10.0, converter=seconds, validator=check_interval)
-    """See `Follow.wait`."""
+    @property
+    def topic(self) -> Topic:
+        """The table, the index and the value."""
+        return self.table, self.index, self.value
 
 
 @frozen
-class FollowedNews:
-    """The result of `FollowMany`."""
+class WatchBatch:
+    """The result of `WatchMany`."""
 
-    services: tuple[tuple[int, News], ...] = ()
-    """The changes of services, by the caller's numbers."""
-    prefixes: tuple[tuple[int, KeyNews], ...] = ()
-    """The changes of keys."""
+    updates: tuple[tuple[int, WatchUpdate], ...] = ()
+    """The changes, by the caller's numbers of the subscriptions."""
     known: bool = True
     """False if the server cannot continue this session: start a new one."""
     age: float = inf
-    """See `Answer.age`; it applies to the subscriptions without changes."""
+    """See `Reply.age`; it applies to the subscriptions without changes."""
     held: float = 0.0
-    """See `News.held`."""
-    denied: tuple[tuple[int, str], ...] = ()
-    """The subscriptions that the token does not permit, with the reasons. The others continue."""
+    """See `WatchUpdate.held`."""
+    failed: tuple[tuple[int, str, str], ...] = ()
+    """The subscriptions that are invalid or not permitted, each with the code and the text of its
+    error. The others continue."""
     session: str = ""
     """The ID for all further requests; only the last result of the first poll has it."""
 
-    def visible_to(self, caller: Caller) -> FollowedNews:
-        """Decide about each result: a server keeps subscriptions for longer than one request."""
-        follows: list[tuple[int, Request[Any]]] = [
-            *((number, Follow(news.update.name, None)) for number, news in self.services),
-            *((number, FollowKeys(news.update.prefix, None)) for number, news in self.prefixes),
-        ]
-        denied = {
-            number: str(error)
-            for number, one in follows
-            if (error := caller.denial(one, type(one).NEEDS(one, None)))
-        }
-        return evolve_unchecked(
-            self,
-            services=tuple(one for one in self.services if one[0] not in denied),
-            prefixes=tuple(one for one in self.prefixes if one[0] not in denied),
-            denied=tuple(denied.items()),
-        )
+    def visible_to(self, caller: Caller) -> WatchBatch:
+        """Decide about each update: a server keeps subscriptions for longer than one request."""
+        updates, failed = [], list(self.failed)
+        for number, update in self.updates:
+            try:
+                updates.append((number, update.visible_to(caller)))
+            except PermissionDenied as error:
+                failed.append((number, *fault_of(error)))
+        return evolve_unchecked(self, updates=tuple(updates), failed=tuple(failed))
 
 
 @request(needs=FILTERED)
 @frozen
-class FollowMany(Streaming, Request[FollowedNews]):
+class WatchMany(Streaming, Request[WatchBatch]):
     """Add and cancel the subscriptions of a session, or poll for the changes of all of them.
 
     The server remembers up to which index it has sent each subscription. It keeps the session for a
@@ -145,13 +103,12 @@ class FollowMany(Streaming, Request[FollowedNews]):
     """
 
     id: str = field(validator=check_name)
-    """A random ID for the first poll, and then `FollowedNews.session`."""
+    """A random ID for the first poll, and then `WatchBatch.session`."""
     poll: int = 0
     """The number of this poll, from 1. 0: only add and cancel subscriptions. The server refuses a
     repeated poll, because the results of the first attempt may have been lost."""
-    services: tuple[tuple[int, Follow], ...] = ()
+    added: tuple[tuple[int, Watch], ...] = ()
     """New subscriptions, with numbers chosen by the caller."""
-    prefixes: tuple[tuple[int, FollowKeys], ...] = ()
     cancelled: tuple[int, ...] = ()
     """The numbers of subscriptions that have ended."""
     wait: float = field(default=0.0, converter=seconds)

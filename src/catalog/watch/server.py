@@ -1,4 +1,4 @@
-"""The server's end of `FollowMany`: it sends each change to the clients that subscribed to it."""
+"""The server's end of subscriptions: it sends each change to the clients that wait for it."""
 
 from __future__ import annotations
 
@@ -12,10 +12,13 @@ from attrs import define, field
 
 from catalog.errors import Busy
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.rpc.errors import fault_of
 from catalog.rpc.request import PUSHES_MAX, answers
-from catalog.store.replica import Replica, topic_of
+from catalog.store.content import Topic
+from catalog.store.replica import Replica
 from catalog.unchecked import evolve_unchecked
-from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, News
+from catalog.watch.feed import Delta, Feed
+from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.wakeup import Wakeup
 
 KEPT_SECONDS: Final = 60.0
@@ -24,14 +27,16 @@ CLIENTS_MAX: Final = 10_000
 SUBSCRIPTIONS_MAX: Final = 100_000
 """The limit for one client."""
 ITEMS_MAX: Final = 5000
-"""A poll ends after this many instances and keys. The next one brings the remaining changes."""
+"""A poll ends after this many rows. The next one brings the remaining changes."""
+SHARED_ITEMS_MAX: Final = 100_000
+"""The number of rows in the deltas that are kept for further subscribers."""
 
 
 @define(eq=False)
 class Cursor:
     """The position of one subscription."""
 
-    request: Follow | FollowKeys
+    topic: Topic
     after: int | None
     """The index up to which changes were sent."""
     urgent: bool
@@ -40,7 +45,7 @@ class Cursor:
 
 
 @define(eq=False)
-class Client:
+class Subscriber:
     """The session of one client."""
 
     used: float
@@ -57,30 +62,45 @@ class Client:
         self.wakeup.wake()
 
     def accepts(self, poll: int) -> bool:
-        """Return whether a request continues this session; see `FollowMany.poll`."""
+        """Return whether a request continues this session; see `WatchMany.poll`."""
         return poll == self.poll + 1 if poll else self.poll > 0
 
 
 class Subscriptions:
-    """Answers `FollowMany` from this server's replica."""
+    """Answers the requests of subscribers from this server's replica."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._clients: dict[str, Client] = {}
+        self._clients: dict[str, Subscriber] = {}
         """Clients by ID, least recently used first."""
+        self._deltas: dict[tuple[Topic, int | None], Delta] = {}
+        """The deltas of the present state. Subscribers share them, so each is encoded once."""
+        self._deltas_state = (0, 0)
+        self._deltas_size = 0
 
-    @answers(FollowMany)
-    async def follow_many(self, request: FollowMany) -> FollowedNews:
+    @answers(Watch)
+    async def watch(self, request: Watch) -> WatchUpdate:
+        """Return the changes that a subscriber does not have, after waiting for some."""
+        begun, replica, topic = trio.current_time(), self._replica, request.topic
+        await replica.prepare_subscriber(new=request.after is None)
+        with trio.move_on_after(request.wait):
+            while not self._delta(topic, request.after).size:
+                await replica.store.wait_change(topic)
+        delta = self._delta(topic, request.after)
+        return WatchUpdate(delta, replica.age, replica.epoch, trio.current_time() - begun)
+
+    @answers(WatchMany)
+    async def watch_many(self, request: WatchMany) -> WatchBatch:
         """Add and cancel subscriptions; if the request is a poll, send their changes."""
         begun = trio.current_time()
-        added: dict[int, Follow | FollowKeys] = dict((*request.services, *request.prefixes))
+        added = dict(request.added)
         await self._replica.prepare_subscriber(new=any(one.after is None for one in added.values()))
         # A repeated first poll may reach two servers. Only the one that answered may continue.
         first = request.poll == 1
         session = f"{request.id}@{self._replica.server.id}" if first else request.id
-        client = self._clients.get(session) or Client(begun)
+        client = self._clients.get(session) or Subscriber(begun)
         if not client.accepts(request.poll):
-            return FollowedNews(known=False)
+            return WatchBatch(known=False)
         self._clients.pop(session, None)
         self._remove_old(begun)
         self._clients[session], client.used = client, begun
@@ -88,10 +108,10 @@ class Subscriptions:
             self._remove(client, number)
         for number, one in added.items():
             self._add(client, number, one)
-        news = await self._poll(client, request, begun) if request.poll else FollowedNews()
-        return evolve_unchecked(news, session=session) if first else news
+        batch = await self._poll(client, request, begun) if request.poll else WatchBatch()
+        return evolve_unchecked(batch, session=session) if first else batch
 
-    async def _poll(self, client: Client, request: FollowMany, begun: float) -> FollowedNews:
+    async def _poll(self, client: Subscriber, request: WatchMany, begun: float) -> WatchBatch:
         """Push changes until the time or a limit is reached, and return the last ones."""
         wakeup = client.wakeup = Wakeup()
         client.poll, pushes, items = request.poll, 0, 0
@@ -100,53 +120,66 @@ class Subscriptions:
             while request.wait:
                 if not client.changed:
                     await wakeup.wait()
-                news, size = self._take(client, begun)
+                batch, size = self._take(client, begun)
                 if not size:
                     continue
                 pushes, items = pushes + 1, items + size
                 if request.push is None or pushes > PUSHES_MAX or items >= ITEMS_MAX:
-                    return news
-                unsent = news
-                await request.push(news)
+                    return batch
+                unsent = batch
+                await request.push(batch)
                 unsent = None
         return unsent or self._take(client, begun)[0]
 
-    def _take(self, client: Client, begun: float) -> tuple[FollowedNews, int]:
+    def _take(self, client: Subscriber, begun: float) -> tuple[WatchBatch, int]:
         """Return the unsent changes and their number of items; advance the cursors."""
-        services, prefixes, size = [], [], 0
+        updates, failed, size = [], [], 0
+        age, epoch = self._replica.age, self._replica.epoch
         for number in list(client.changed):
             if size >= ITEMS_MAX:
                 break
             del client.changed[number]
             cursor = client.cursors[number]
-            news = self._replica.news(cursor.request, cursor.after)
-            if not (items := news.size + cursor.urgent):
+            try:
+                delta = self._delta(cursor.topic, cursor.after)
+            except ValueError as error:
+                failed.append((number, *fault_of(error)))
+                size += 1
                 continue
-            if isinstance(news, News):
-                services.append((number, news))
-            else:
-                prefixes.append((number, news))
-            size += items
-            cursor.after, cursor.urgent = news.update.index, False
-        age = inf if client.changed else self._replica.age
-        held = trio.current_time() - begun
-        return FollowedNews(tuple(services), tuple(prefixes), age=age, held=held), size
+            if items := delta.size + cursor.urgent:
+                updates.append((number, WatchUpdate(delta, age, epoch)))
+                size += items
+                cursor.after, cursor.urgent = delta.index, False
+        age, held = inf if client.changed else age, trio.current_time() - begun
+        return WatchBatch(tuple(updates), age=age, held=held, failed=tuple(failed)), size
 
-    def _add(self, client: Client, number: int, request: Follow | FollowKeys) -> None:
+    def _delta(self, topic: Topic, after: int | None) -> Delta:
+        """See `Feed.delta`."""
+        db = self._replica.store
+        state = db.applied, db.restored
+        if state != self._deltas_state or self._deltas_size > SHARED_ITEMS_MAX:
+            self._deltas, self._deltas_state, self._deltas_size = {}, state, 0
+        delta = self._deltas.get((topic, after))
+        if delta is None:
+            delta = self._deltas[topic, after] = Feed(db, topic).delta(after)
+            self._deltas_size += delta.size + 1
+        return delta
+
+    def _add(self, client: Subscriber, number: int, request: Watch) -> None:
         if number in client.cursors:
             return  # the request was repeated
         if len(client.cursors) >= SUBSCRIPTIONS_MAX:
             raise Busy(f"this client has {SUBSCRIPTIONS_MAX} subscriptions; close some of them")
         mark = partial(client.mark, number)
         urgent = request.wait <= INTERVAL_SECONDS_MIN
-        client.cursors[number] = Cursor(request, request.after, urgent, mark)
-        self._replica.store.attach(topic_of(request), mark)
+        client.cursors[number] = Cursor(request.topic, request.after, urgent, mark)
+        self._replica.store.attach(request.topic, mark)
         mark()
 
-    def _remove(self, client: Client, number: int) -> None:
+    def _remove(self, client: Subscriber, number: int) -> None:
         client.changed.pop(number, None)
         if (cursor := client.cursors.pop(number, None)) is not None:
-            self._replica.store.detach(topic_of(cursor.request), cursor.on_change)
+            self._replica.store.detach(cursor.topic, cursor.on_change)
 
     def _remove_old(self, now: float) -> None:
         while self._clients:

@@ -1,8 +1,8 @@
 """Subscriptions: the current state first, then each change, without gaps across reconnections.
 
-A subscription asks for the changes after the index of its copy (`catalog.watch.cache`), and puts
-each answer into that copy. After an error it asks again. Any server can continue, because the
-request contains the index.
+A subscription asks for the changes after the index of its copy (`LocalCopy`), and puts each answer
+into that copy. After an error it asks again. Any server can continue, because the request contains
+the index.
 
 If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
 the whole state again.
@@ -13,8 +13,8 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from math import inf
 from random import Random
 from types import TracebackType
@@ -23,22 +23,21 @@ from typing import Any, Generic, Self, TypeVar
 import trio
 
 from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNeeded
-from catalog.features.gossip_services.mixed import GOSSIP_ONLY, MERGED
-from catalog.features.kv.values import KeyChange, KeyValue
-from catalog.features.services.values import Change, Delta, View
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.store.changes import RowChange
+from catalog.store.content import BaseTable
 from catalog.watch.background import background_task
-from catalog.watch.cache import Cache, KeyCache
+from catalog.watch.feed import Delta
+from catalog.watch.local_copy import LocalCopy
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Transport
-from catalog.watch.requests import Follow, FollowKeys, KeyNews, News
+from catalog.watch.requests import Watch, WatchUpdate
 from quorumkit.backoff import pauses
 
+Row = TypeVar("Row")
 V = TypeVar("V")
 """The type of the whole state."""
 C = TypeVar("C")
 """The type of a change."""
-N = TypeVar("N", News, KeyNews)
-"""The type of an answer."""
 
 log = logging.getLogger("catalog")
 
@@ -48,38 +47,49 @@ RETRY_SECONDS = (0.1, 2.0)
 """The first and the longest pause after an error."""
 
 
-class Following(ABC, Generic[V, C, N]):
-    """An asynchronous iterator over the whole state, and then each change in order."""
+class BaseSubscription(ABC, Generic[Row, V, C]):
+    """An asynchronous iterator over the whole state, and then each change in order.
+
+    A subclass decides in which form its readers get the rows (`view`) and their changes.
+    """
 
     def __init__(
         self,
-        cache: Cache | KeyCache,
+        table: BaseTable[Row, Any],
+        index: str,
+        value: str,
         transport: Transport,
         *,
         random: Random,
-        waiting_max: int,
     ) -> None:
         self.connected = False
         """True if the last request was answered."""
+        self.known = False
+        """True once the first state has been received."""
+        self._watch = Watch(table.name, index, value)
         self._transport = transport
-        self._waiting_max = waiting_max
-        self._copy = cache
-        self._epoch: str | None = None
-        """See `News.epoch`; `None` before the first answer."""
+        self._copy = LocalCopy(table)
+        self._contact = -inf
+        """The time at which the last answer was current."""
+        self._epoch = ""
+        """See `WatchUpdate.epoch`."""
         self._changes: deque[C] = deque()
-        self._anew = False
+        self._needs_snapshot = False
         """True if the reader gets the whole state next."""
         self._wakeup = trio.Event()
         self._closed = False
-        self._denial: CatalogError | None = None
-        """Why the last request was denied. The reader gets this error instead of waiting."""
-        self._alone = False
-        """True if there is no background task, so that `anext` sends the requests."""
+        self._refusal: Exception | None = None
+        """Why the last request was refused. The reader gets this error instead of waiting."""
+        self._has_task = True
+        """False if there is no background task, so that `anext` sends the requests."""
         self._requesting = trio.Lock()
         """Held by the reader that sends a request; a transport takes only one at a time."""
         self._last_answer = -inf
         self._random = random
         self._pauses = pauses(*RETRY_SECONDS, random)
+
+    def __str__(self) -> str:
+        return f"subscription to {' '.join(filter(None, self._watch.topic))}"
 
     @property
     @abstractmethod
@@ -87,212 +97,145 @@ class Following(ABC, Generic[V, C, N]):
         """The last known state; empty before the first answer. It never goes back in time."""
 
     @abstractmethod
-    def _next(self, after: int | None, wait: float) -> Follow | FollowKeys:
-        """Return the request for changes after an index."""
-
-    @abstractmethod
-    def _absorb(self, news: N, *, now: float) -> list[C] | None:
-        """Update the copy; return the changes, or `None` if the reader needs the whole state."""
+    def _present(self, changes: Iterable[RowChange[Row]]) -> Sequence[C]:
+        """Return changes of the copy in the form for the reader."""
 
     @property
-    def known(self) -> bool:
-        """True once the first state has been received."""
-        return self._epoch is not None
+    def index(self) -> int:
+        """The log index up to which `view` has all changes; 0 before the first answer."""
+        return self._copy.index
 
     @property
     def age(self) -> float:
         """Seconds since `view` was last known to be current; `inf` before the first answer."""
-        return trio.current_time() - self._contact()
+        return trio.current_time() - self._last_contact()
 
-    def _contact(self) -> float:
+    def _last_contact(self) -> float:
         """Return the last time at which the copy was known to be current."""
-        return max(self._copy.contact, self._transport.current(self._take) if self.known else -inf)
+        return max(self._contact, self._transport.current(self._take) if self.known else -inf)
 
     def __aiter__(self) -> Self:
         return self
 
-    def alone(self) -> Self:
+    def without_task(self) -> Self:
         """Return this subscription, set up for a reader without a background task."""
-        self._alone = True
+        self._has_task = False
         return self
 
     async def __anext__(self) -> V | C:
         """Wait for the next item; raise `StopAsyncIteration` once the subscription has ended."""
-        if self._anew or self._changes or self._closed:
+        if self._needs_snapshot or self._changes or self._closed:
             await trio.lowlevel.checkpoint()  # otherwise the wait is the checkpoint
         while True:
-            if self._anew:
-                self._anew = False
+            if self._needs_snapshot:
+                self._needs_snapshot = False
                 return self.view
             if self._changes:
                 return self._changes.popleft()
             if self._closed:
                 raise StopAsyncIteration
-            if (denial := self._denial) is not None:
-                self._denial = None
-                raise denial
-            if self._alone:
+            if (refusal := self._refusal) is not None:
+                self._refusal = None
+                raise refusal
+            if not self._has_task:
                 async with self._requesting:
-                    if not (self._anew or self._changes):
-                        await self._turn()
+                    if not (self._needs_snapshot or self._changes):
+                        await self._step()
                 continue
             self._wakeup = trio.Event()
             await self._wakeup.wait()
 
     async def run(self) -> None:
         """Send requests until cancelled."""
-        with self._closing():
+        try:
             while True:
-                await self._turn()
+                await self._step()
+        finally:
+            self.connected, self._closed = False, True
+            self._wakeup.set()
 
-    async def _turn(self) -> None:
+    async def _step(self) -> None:
         """Send one request; after an error, pause."""
-        after = None if self._epoch is None else self._copy.index
         # After an error or a reader's pause, ask for an answer even if nothing has changed. It
         # proves that there is contact, and that the cluster is still the same.
         paused = trio.current_time() - self._last_answer > SIGN_OF_LIFE_SECONDS
         wait = self._transport.wait if self.connected and not paused else INTERVAL_SECONDS_MIN
         try:
-            await self._transport.follow(self._next(after, wait), self._take)
-        except CatalogError as error:
-            self._copy.contact = self._contact()  # the transport forgets it when it reconnects
+            await self._request(self._copy.index if self.known else None, wait)
+        except (CatalogError, ValueError) as error:
+            self._contact = self._last_contact()  # the transport forgets it when it reconnects
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
-            if isinstance(error, PermissionDenied | ServersNeeded):
-                self._denial = error
+            if isinstance(error, PermissionDenied | ServersNeeded | ValueError):
+                self._refusal = error
                 self._wakeup.set()
             self.connected = False
             await trio.sleep(next(self._pauses))
 
-    def _take(self, news: N, *, asked: float) -> bool:
+    async def _request(self, after: int | None, wait: float) -> None:
+        """Ask for the changes after an index, and take one or more answers."""
+        await self._transport.follow(Watch(*self._watch.topic, after, wait), self._take)
+
+    def _take(self, update: WatchUpdate, *, asked: float) -> bool:
         """See `catalog.watch.multiplexer.Receiver`."""
-        first = self._epoch is None
-        if not first and news.epoch not in (self._epoch, MERGED, GOSSIP_ONLY):
-            self._copy.reset()
-            self._epoch = None
+        if self.known and update.epoch != self._epoch:
+            self._copy.replace((), 0)
+            self.known, self._contact = False, -inf
             raise OutOfStep("the cluster was bootstrapped again; requesting the full state")
-        # The answer has aged in transit, or while this process was paused. Only the time that the
-        # server held the request is known, so count all the rest as the return trip.
+        self._epoch = update.epoch
+        self._report(self._absorb(update.delta), asked + update.held, update.age)
+        return self._has_task
+
+    def _absorb(self, delta: Delta) -> Iterable[RowChange[Row]] | None:
+        """Update the copy; return the changes, or `None` if the reader needs the whole state."""
+        return self._copy.apply(delta)
+
+    def _report(self, changes: Iterable[RowChange[Row]] | None, sent: float, age: float) -> None:
+        """Pass on the changes of an answer, which was sent no earlier than `sent` with this age.
+
+        The answer has aged in transit, or while this process was paused. Only the time that the
+        server held the request is known, so all the rest counts as the return trip.
+        """
         self._last_answer = trio.current_time()
-        answered = min(asked + news.held, self._last_answer)
-        changes = self._absorb(news, now=max(answered - news.age, self._copy.contact))
-        self._epoch = news.epoch
-        if first or changes is None:
-            self._start_anew()
-        else:
-            self._hand_out(changes)
+        self._contact = max(self._contact, min(sent, self._last_answer) - age)
+        if changes is None or not self.known:
+            self._start_over()
+        elif not self._needs_snapshot:  # otherwise the whole state, which comes next, includes them
+            self._enqueue(self._present(changes))
         if not self.connected:
             self._pauses = pauses(*RETRY_SECONDS, self._random)
-        self.connected, self._denial = True, None
-        return not self._alone
+        self.known, self.connected, self._refusal = True, True, None
 
-    def _hand_out(self, changes: list[C]) -> None:
-        if self._anew or not changes:
-            return  # the whole state, which comes next, includes them
-        if len(self._changes) + len(changes) > self._waiting_max:
-            self._start_anew()
-        else:
+    def _enqueue(self, changes: Sequence[C]) -> None:
+        if len(self._changes) + len(changes) > CHANGES_WAITING_MAX:
+            self._start_over()
+        elif changes:
             self._changes.extend(changes)
             self._wakeup.set()
 
-    def _start_anew(self) -> None:
+    def _start_over(self) -> None:
         self._changes.clear()
-        self._anew = True
+        self._needs_snapshot = True
         self._wakeup.set()
 
-    @contextmanager
-    def _closing(self) -> Iterator[None]:
-        try:
-            yield
-        finally:
-            self.connected = False
-            self._closed = True
-            self._wakeup.set()
 
+class TableSubscription(BaseSubscription[Row, tuple[Row, ...], RowChange[Row]]):
+    """An asynchronous iterator over some rows: a tuple of all, then each `RowChange` in order.
 
-class Subscription(Following[View, Change, News]):
-    """An asynchronous iterator over one service: a `View`, then each `Change` in order.
-
-    A later `View` replaces everything before it: the reader was too slow, or the server no longer
-    had the changes. Views and changes include unhealthy instances; `view.select(healthy=True)`
-    leaves them out.
+    A later tuple replaces everything before it: the reader was too slow, or the cluster is a new
+    one. If the server no longer has all changes, the reader gets their total effect.
     """
 
-    def __init__(
-        self,
-        name: str,
-        transport: Transport,
-        *,
-        random: Random,
-        waiting_max: int = CHANGES_WAITING_MAX,
-    ) -> None:
-        self.name = name
-        self._cache = cache = Cache(name)
-        super().__init__(cache, transport, random=random, waiting_max=waiting_max)
-
-    def __str__(self) -> str:
-        return f"subscription to {self.name}"
-
     @property
-    def view(self) -> View:
-        """The last known instances; empty before the first answer. It never goes back in time."""
-        return self._cache.lookup(healthy=False)
+    def view(self) -> tuple[Row, ...]:
+        """The last known rows, sorted by key; none at first. It never goes back in time."""
+        return self._copy.rows
 
-    def lookup(self, *, healthy: bool = True, tag: str | None = None) -> View:
-        """Return the instances of `view` that are healthy, or have a tag; the result is cached."""
-        return self._cache.lookup(healthy=healthy, tag=tag)
-
-    def _next(self, after: int | None, wait: float) -> Follow:
-        return Follow(self.name, after, wait, self._epoch in (MERGED, GOSSIP_ONLY))
-
-    def _absorb(self, news: News, *, now: float) -> list[Change] | None:
-        if news.epoch in (MERGED, GOSSIP_ONLY) and isinstance(news.update, View):
-            return self._cache.compare(news.update, keep_raft=news.epoch == GOSSIP_ONLY, now=now)
-        known = self._cache.index
-        changed = self._cache.apply(news.update, now=now)
-        match news.update:
-            case View(index=index):
-                # The reader must know that it may have missed changes.
-                return None if changed or index > known else []
-            case Delta(changes=changes):
-                return [change for change in changes if change.index > known]
+    def _present(self, changes: Iterable[RowChange[Row]]) -> list[RowChange[Row]]:
+        return list(changes)
 
 
-class KeySubscription(Following[tuple[KeyValue, ...], KeyChange, KeyNews]):
-    """An asynchronous iterator over the keys under a prefix: all of them, then each change.
-
-    Of several changes of a key since the last answer only the last one is reported. A later tuple
-    of all keys replaces everything before it.
-    """
-
-    def __init__(
-        self,
-        prefix: str,
-        transport: Transport,
-        *,
-        random: Random,
-        waiting_max: int = CHANGES_WAITING_MAX,
-    ) -> None:
-        self.prefix = prefix
-        self._cache = cache = KeyCache(prefix)
-        super().__init__(cache, transport, random=random, waiting_max=waiting_max)
-
-    def __str__(self) -> str:
-        return f"subscription to keys under {self.prefix!r}"
-
-    @property
-    def view(self) -> tuple[KeyValue, ...]:
-        """The last known keys, sorted; none before the first answer. It never goes back in time."""
-        return self._cache.items()
-
-    def _next(self, after: int | None, wait: float) -> FollowKeys:
-        return FollowKeys(self.prefix, after, wait)
-
-    def _absorb(self, news: KeyNews, *, now: float) -> list[KeyChange] | None:
-        return self._cache.apply(news.update, now=now)
-
-
-F = TypeVar("F", bound=Following[Any, Any, Any])
+F = TypeVar("F", bound=BaseSubscription[Any, Any, Any])
 
 
 class Subscribing(AbstractAsyncContextManager[F]):
@@ -308,7 +251,7 @@ class Subscribing(AbstractAsyncContextManager[F]):
         self._entered = False
 
     def __aiter__(self) -> F:
-        return self._one if self._entered else self._one.alone()
+        return self._one if self._entered else self._one.without_task()
 
     async def __aenter__(self) -> F:
         await self._block.__aenter__()

@@ -65,7 +65,6 @@ from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
-from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -78,7 +77,7 @@ from catalog.features.history.requests import (
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get, Items, Keys
-from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.features.kv.values import KeyValue
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -102,10 +101,16 @@ from catalog.features.queries.requests import (
 )
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog.features.services.checks import Status, TtlCheck
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.queries import (
+    Checks,
+    GetNode,
+    GossipServices,
+    Lookup,
+    Nodes,
+    Services,
+)
 from catalog.features.services.values import (
     CheckState,
-    Delta,
     Node,
     NodeCheck,
     NodeView,
@@ -121,7 +126,8 @@ from catalog.store.command import Applied, Refusal
 from catalog.store.query import Reply
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
-from catalog.watch.requests import Follow, FollowedNews, FollowKeys, FollowMany, KeyNews, News
+from catalog.watch.feed import Delta
+from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 
@@ -149,19 +155,16 @@ EXAMPLES = [
         Lookup("web", False, "t", consistency=STALE, after=3, wait=5.0, near="n"),
         Reply(View(3, "web", ()), 3, 1.5),
     ),
-    (Follow("web", None), News(View(3, "web", ()), inf, "e")),
-    (Follow("web", 3), News(Delta(3, 4, "web", ()), 0.0, "e")),
+    (Watch("keys"), WatchUpdate(Delta.of_rows(KeyValue, 3, (KEY,)), inf, "e")),
     (
-        FollowMany("id", services=((1, Follow("web", None)),), prefixes=((2, FollowKeys("a", 1)),)),
-        FollowedNews(
-            ((1, News(View(3, "web", ()), inf, "e")),),
-            ((2, KeyNews(KeyDelta(1, 2, "a", ()), 0.0, "e")),),
-            known=True,
+        WatchMany("id", added=((1, Watch("services", "service", "web", 3)),), cancelled=(2,)),
+        WatchBatch(
+            ((1, WatchUpdate(Delta.of_changes(KeyValue, 3, 4, ()), 0.0, "e")),),
             age=0.0,
             held=1.0,
+            failed=((2, "denied", "no"),),
         ),
     ),
-    (FollowKeys("a/", 3), KeyNews(KeyDelta(3, 4, "a/", (KEY,), (("b", 4),)), 0.0, "e")),
     (Services(node_meta={"a": "b"}), Reply({"web": ("a", "b")}, 7)),
     (Nodes(instances=False), Reply((NodeView(NODE, None, 1, 2),), 7)),
     (GetNode("n"), Reply(None, 0, known_leader=False)),

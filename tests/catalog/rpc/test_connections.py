@@ -23,7 +23,7 @@ from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
 from catalog.store.query import Reply
 from catalog.unchecked import evolve_unchecked
-from catalog.watch.requests import FollowedNews, FollowMany
+from catalog.watch.requests import WatchBatch, WatchMany
 from tests.catalog.standard import REQUESTS
 
 HELLO = encode(Hello(1, "", ""))
@@ -60,11 +60,11 @@ class Handler:
                 return NOTHING
             case Get(key):
                 return found(key)
-            case FollowMany(poll=count):
+            case WatchMany(poll=count):
                 for number in range(count):
                     if request.push:
-                        await request.push(FollowedNews(held=float(number)))
-                return FollowedNews(known=False)
+                        await request.push(WatchBatch(held=float(number)))
+                return WatchBatch(known=False)
             case Keys():
                 raise NoLeader("nobody leads")
             case Lookup():
@@ -388,8 +388,8 @@ async def test_partial_results_arrive_in_order_and_are_limited(address):
 
     async with open_connections(cluster="c", name="") as connections:
         call = partial(connections.call, address, timeout=30)
-        assert not (await call(FollowMany("a", 3))).known
-        assert not (await call(evolve_unchecked(FollowMany("a", PUSHES_MAX), push=push))).known
+        assert not (await call(WatchMany("a", 3))).known
+        assert not (await call(evolve_unchecked(WatchMany("a", PUSHES_MAX), push=push))).known
         assert list(range(PUSHES_MAX)) == seen
         with pytest.raises(ConnectionLost):
-            await call(evolve_unchecked(FollowMany("a", PUSHES_MAX + 1), push=push))
+            await call(evolve_unchecked(WatchMany("a", PUSHES_MAX + 1), push=push))

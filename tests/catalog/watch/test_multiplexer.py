@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from functools import partial
 from random import Random
 
 import pytest
 import trio
 
+from catalog import Subscription
 from catalog.errors import NoServers
 from catalog.features.kv.commands import PutKey
+from catalog.features.kv.subscription import KeySubscription
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import Node, Service
 from catalog.store.changes import ChangeKind
@@ -17,8 +21,8 @@ from catalog.unchecked import evolve_unchecked
 from catalog.watch import server as subscriptions
 from catalog.watch.background import background_task
 from catalog.watch.multiplexer import Multiplexer
-from catalog.watch.requests import Follow, FollowMany
-from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
+from catalog.watch.requests import Watch, WatchMany
+from catalog.watch.subscriptions import Subscribing
 from tests.catalog.replicas import LocalReplica
 from tests.catalog.stores import Registry
 
@@ -69,7 +73,7 @@ async def test_idle_subscriptions_take_one_request_at_a_time(replica, stack, aut
 async def test_each_subscription_gets_its_own_changes(replica, stack, autojump_clock):
     """Changes of services and of keys arrive in order."""
     web, db = await stack.follow("web"), await stack.follow("db")
-    config = await stack.follow("config/", KeySubscription)
+    config = await stack.follow("config/", partial(KeySubscription, KEY_TABLE, "prefix"))
     assert () == (await anext(web)).instances
     assert () == (await anext(db)).instances
     assert () == await anext(config)
@@ -118,7 +122,7 @@ async def test_a_server_forgets_subscriptions_that_ended(replica, nursery, autoj
             await anext(two)
         await trio.sleep(6)  # the poll that brought the request has ended
         (client,) = replica.subscriptions._clients.values()
-        assert ["web"] == [one.request.name for one in client.cursors.values()]
+        assert ["web"] == [one.topic[2] for one in client.cursors.values()]
     await trio.sleep(1)
 
     async with background_task(nursery, Subscription("x", transport, random=Random(1)).run):
@@ -170,7 +174,7 @@ async def test_a_lost_answer_loses_no_change(replica, nursery, autojump_clock):
     async def ask(request):
         request = evolve_unchecked(request, push=None)
         answer = await replica(request)
-        if web.known and answer.services and not lost:
+        if web.known and answer.updates and not lost:
             lost.append(answer)
             return await replica(request)
         return answer
@@ -188,10 +192,10 @@ async def test_a_lost_answer_loses_no_change(replica, nursery, autojump_clock):
 async def test_a_change_that_could_not_be_pushed_in_time_is_returned(replica, autojump_clock):
     """The connection of a slow client has no room until the poll ends."""
     full, _unread = trio.open_memory_channel[object](0)
-    request = FollowMany("slow", 1, ((7, Follow("web", None)),), wait=5)
+    request = WatchMany("slow", 1, ((7, Watch("services", "service", "web", None)),), wait=5)
     answer = await replica(evolve_unchecked(request, push=full.send))
 
-    assert [7] == [number for number, _ in answer.services]
+    assert [7] == [number for number, _ in answer.updates]
 
 
 async def test_a_poll_ends_at_the_limit_of_pushes(replica, stack, autojump_clock, monkeypatch):
@@ -264,8 +268,8 @@ async def test_a_reader_that_paused_notices_a_new_cluster(replica, subscribing, 
 async def test_only_the_server_that_answered_continues(replica, write, nursery, autojump_clock):
     """The answer of the other server was lost, so its cursors are not those of the client."""
     other = LocalReplica(write, nursery, name="other")
-    await other(FollowMany("id", 1))
-    second = FollowMany((await replica(FollowMany("id", 1))).session, 2)
+    await other(WatchMany("id", 1))
+    second = WatchMany((await replica(WatchMany("id", 1))).session, 2)
 
     assert not (await other(second)).known
     assert (await replica(second)).known

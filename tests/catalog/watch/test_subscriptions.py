@@ -9,14 +9,19 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
+from catalog import RowChange, Subscription
 from catalog.errors import NoServers
-from catalog.features.kv.values import KeyChange, KeyDelta, KeyValue
-from catalog.features.services.values import Change, Delta, Instance, Node, Service, View
+from catalog.features.kv.subscription import KeySubscription
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.kv.values import KeyChange, KeyValue
+from catalog.features.services.values import Change, Instance, Node, Service, View
 from catalog.store.changes import ChangeKind
+from catalog.watch import subscriptions
 from catalog.watch.background import background_task
+from catalog.watch.feed import Delta
 from catalog.watch.multiplexer import Direct
-from catalog.watch.requests import Follow, KeyNews, News
-from catalog.watch.subscriptions import KeySubscription, Subscribing, Subscription
+from catalog.watch.requests import Watch, WatchUpdate
+from catalog.watch.subscriptions import Subscribing
 
 
 def instance(number: int) -> Instance:
@@ -29,19 +34,27 @@ def added(number: int) -> Change:
     return Change(number, ChangeKind.ADDED, instance(number))
 
 
+def changes(since: int, index: int, found: tuple[Change, ...]) -> Delta:
+    """Return the delta with these changes."""
+    rows = tuple(RowChange(one.index, one.kind, one.instance) for one in found)
+    return Delta.of_changes(Instance, since, index, rows)
+
+
 class Script:
     """Answers each request with the next reply that the test provides."""
 
     def __init__(self) -> None:
         self.asked: list[int | None] = []
-        self._send, self._receive = trio.open_memory_channel[News | Exception](99)
+        self._send, self._receive = trio.open_memory_channel[WatchUpdate | Exception](99)
 
     def say(self, update, *, age=0.0, epoch="e", held=inf):
+        if isinstance(update, View):
+            update = Delta.of_rows(Instance, update.index, update.instances)
         self._send.send_nowait(
-            update if isinstance(update, Exception) else News(update, age, epoch, held)
+            update if isinstance(update, Exception) else WatchUpdate(update, age, epoch, held)
         )
 
-    async def __call__(self, request: Follow) -> News:
+    async def __call__(self, request: Watch) -> WatchUpdate:
         self.asked.append(request.after)
         answer = await self._receive.receive()
         if isinstance(answer, Exception):
@@ -56,9 +69,10 @@ def script() -> Script:
 
 
 @pytest.fixture
-async def web(script, nursery):
+async def web(script, nursery, monkeypatch):
     """A running subscription to the scripted server."""
-    subscription = Subscription("web", Direct(script), random=Random(1), waiting_max=3)
+    subscription = Subscription("web", Direct(script), random=Random(1))
+    monkeypatch.setattr(subscriptions, "CHANGES_WAITING_MAX", 3)
     async with background_task(nursery, subscription.run):
         yield subscription
 
@@ -69,9 +83,9 @@ async def test_first_comes_the_view_and_then_each_change(script, web, autojump_c
     assert () == web.view.instances
     script.say(View(3, "web", (instance(3),)))
     assert View(3, "web", (instance(3),)) == await anext(web)
-    script.say(Delta(3, 5, "web", (added(4), added(5))))
-    script.say(Delta(5, 5, "web", ()))
-    script.say(Delta(5, 6, "web", (added(6),)))
+    script.say(changes(3, 5, (added(4), added(5))))
+    script.say(changes(5, 5, ()))
+    script.say(changes(5, 6, (added(6),)))
 
     assert [added(4), added(5), added(6)] == [await anext(web) for _ in range(3)]
     await wait_all_tasks_blocked()
@@ -83,7 +97,7 @@ async def test_a_reader_without_a_block_sends_its_own_requests(script, nursery, 
     """Without a block the reader sends the requests, and survives a lost server."""
     script.say(View(1, "web", (instance(1),)))
     script.say(NoServers("gone"))
-    script.say(Delta(1, 2, "web", (added(2),)))
+    script.say(changes(1, 2, (added(2),)))
     found = []
     async for news in Subscribing(Subscription("web", Direct(script), random=Random(1)), nursery):
         found.append(news)
@@ -116,7 +130,7 @@ async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojum
     assert 0.5 <= web.age < 60
     assert 1 == len(web.view.instances)
 
-    script.say(Delta(2, 4, "web", (added(3), added(4))))
+    script.say(changes(2, 4, (added(3), added(4))))
     assert added(4) == await anext(web)
     assert web.connected
     assert {None, 3} == set(script.asked[:-1])
@@ -127,8 +141,8 @@ async def test_a_server_that_is_behind_cannot_make_the_copy_look_fresh(script, w
     script.say(View(3, "web", ()), age=7.0)
     await anext(web)
     assert 7.0 == web.age
-    script.say(Delta(3, 3, "web", ()), age=1.0)
-    script.say(Delta(3, 3, "web", ()), age=50.0)
+    script.say(changes(3, 3, ()), age=1.0)
+    script.say(changes(3, 3, ()), age=50.0)
     await wait_all_tasks_blocked()
     assert 1.0 == web.age
 
@@ -137,15 +151,15 @@ async def test_a_slow_reader_gets_a_view_instead(script, web, autojump_clock):
     """Changes beyond the limit are dropped as a whole, never some of them."""
     script.say(View(1, "web", (instance(1),)))
     await anext(web)
-    script.say(Delta(1, 3, "web", (added(2), added(3))))
-    script.say(Delta(3, 5, "web", (added(4), added(5))))
-    script.say(Delta(5, 6, "web", (added(6),)))
+    script.say(changes(1, 3, (added(2), added(3))))
+    script.say(changes(3, 5, (added(4), added(5))))
+    script.say(changes(5, 6, (added(6),)))
     await wait_all_tasks_blocked()
 
     view = await anext(web)
     assert isinstance(view, View)
     assert (6, 6) == (view.index, len(view.instances))
-    script.say(Delta(6, 7, "web", (added(7),)))
+    script.say(changes(6, 7, (added(7),)))
     assert added(7) == await anext(web)
 
 
@@ -163,7 +177,7 @@ async def test_a_rebuilt_cluster_resets_the_subscription(script, web, autojump_c
     """Its indexes mean something else; the reader gets a view of it."""
     script.say(View(100, "web", (instance(100),)), epoch="old")
     await anext(web)
-    script.say(Delta(100, 100, "web", ()), epoch="new")
+    script.say(changes(100, 100, ()), epoch="new")
     script.say(View(2, "web", (instance(2),)), epoch="new")
 
     assert View(2, "web", (instance(2),)) == await anext(web)
@@ -182,9 +196,9 @@ async def test_the_end_of_the_block_ends_the_iteration(script, nursery, autojump
     assert not web.connected
 
 
-async def test_a_prefix_is_followed_like_a_service(nursery, autojump_clock):
-    """It delivers all keys, then each change, and all keys again if history was dropped."""
-    send, receive = trio.open_memory_channel[KeyNews](9)
+async def test_a_prefix_is_followed_like_a_service(nursery, monkeypatch, autojump_clock):
+    """It delivers all keys, then each change, also if the history was dropped."""
+    send, receive = trio.open_memory_channel[WatchUpdate](9)
     asked = []
 
     async def ask(request):
@@ -192,19 +206,24 @@ async def test_a_prefix_is_followed_like_a_service(nursery, autojump_clock):
         return await receive.receive()
 
     one, two = KeyValue("a/1", b"", 0, 1, 2), KeyValue("a/2", b"", 0, 3, 3)
-    send.send_nowait(KeyNews(KeyDelta(0, 2, "a/", (one,), whole=True), 0.0, "e"))
-    config = KeySubscription("a/", Direct(ask), random=Random(1), waiting_max=2)
+    send.send_nowait(WatchUpdate(Delta.of_rows(KeyValue, 2, (one,)), 0.0, "e"))
+    config = KeySubscription(KEY_TABLE, "prefix", "a/", Direct(ask), random=Random(1))
+    monkeypatch.setattr(subscriptions, "CHANGES_WAITING_MAX", 2)
     async with background_task(nursery, config.run):
         assert (one,) == await anext(config)
-        send.send_nowait(KeyNews(KeyDelta(2, 4, "a/", (two,), (("a/1", 4),)), 0.0, "e"))
+        both = RowChange(3, ChangeKind.ADDED, two), RowChange(4, ChangeKind.REMOVED, one)
+        send.send_nowait(WatchUpdate(Delta.of_changes(KeyValue, 2, 4, both), 0.0, "e"))
         await wait_all_tasks_blocked()
         assert KeyChange(3, "a/2", two) == await anext(config)
         assert KeyChange(4, "a/1", None) == await anext(config)
         assert (two,) == config.view
         assert [None, 2, 4] == asked
 
-        changed = tuple(KeyValue(f"a/{number}", b"", 0, 5, 5) for number in range(3))
-        send.send_nowait(KeyNews(KeyDelta(4, 5, "a/", changed), 0.0, "e"))
+        send.send_nowait(WatchUpdate(Delta.of_rows(KeyValue, 5, ()), 0.0, "e"))
+        assert KeyChange(5, "a/2", None) == await anext(config)
+
+        changed = tuple(KeyValue(f"a/{number}", b"", 0, 6, 6) for number in range(3))
+        send.send_nowait(WatchUpdate(Delta.of_rows(KeyValue, 6, changed), 0.0, "e"))
         await wait_all_tasks_blocked()
         assert changed == await anext(config)
         assert config.age == 0.0

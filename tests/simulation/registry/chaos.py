@@ -31,11 +31,12 @@ from attrs import define, field
 
 import quorum
 import rumor
+from catalog import Subscription
 from catalog.config.agent import AgentConfig, format_address
 from catalog.config.autopilot import AutopilotConfig
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterCheck, DeregisterService
-from catalog.watch.subscriptions import Subscription
 from quorum.testing.simulation.linearizability import unexplained
 from tests.catalog.features.local.comparison import difference
 from tests.simulation.registry.invariants import Invariants, Violation
@@ -332,7 +333,7 @@ class Trial:
             if isinstance(one, Subscription):
                 equal = one.view.instances == truth.lookup(what, healthy=False).instances
             else:
-                equal = one.view == truth.key_update(what, None).changed
+                equal = one.view == truth[KEY_TABLE].items(what)
             if not equal:
                 raise Violation("Convergence", f"{name} has another copy of {what}")
 

@@ -18,9 +18,11 @@ from math import inf
 import trio
 from attrs import define, field
 
+from catalog import Subscription
 from catalog.api import ScopedCatalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.features.kv.queries import Get
+from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import TtlCheck
 from catalog.features.services.values import Change, Service, View
@@ -28,7 +30,6 @@ from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Consistency
 from catalog.store.write import Write
-from catalog.watch.subscriptions import KeySubscription, Subscription
 from quorum.testing.simulation.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site
@@ -162,7 +163,7 @@ class Workload:
         async with agent.subscribe_keys("list/") as one:
             self.subscriptions[agent.site.id, "list/"] = one
             async for _ in one:
-                index = one._copy.index
+                index = one.index
                 self.observer.held(agent.site.id, one.view, "list/", index)
                 self.observer.counts["keys told"] += 1
 

@@ -16,10 +16,9 @@ import trio
 
 from catalog import Guard
 from catalog.errors import CatalogError, Unavailable
-from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.gossip_services.results import FINDERS, union
 from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView, Topic
-from catalog.features.services.queries import Lookup, ServiceQuery, Services
+from catalog.features.services.queries import GossipServices, Lookup, ServiceQuery, Services
 from catalog.features.services.values import GOSSIP, RAFT
 from catalog.rpc.codec import unpacked
 from catalog.rpc.request import Consistency, Handler

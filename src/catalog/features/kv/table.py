@@ -25,7 +25,8 @@ from typing import TYPE_CHECKING, Any, Final, Self
 from attrs import frozen
 
 from catalog import BaseTable, ChangeKind, Content, RowChange
-from catalog.features.kv.values import KeyDelta, KeyValue
+from catalog.features.kv.values import KeyValue
+from catalog.rpc.needs import READ, Need
 from catalog.store.content import KEY, PREFIX, Edit, Group, Groups, in_parts, net_changes, rebased
 from catalog.unchecked import evolve_unchecked
 
@@ -303,15 +304,6 @@ class KeyTable(Content[KeyValue]):
                 found.append(RowChange(changed, kind, entry))
         return tuple(reversed(found))
 
-    def update(self, prefix: str, after: int | None) -> KeyDelta:
-        """Return the changes under a prefix after an index, or all keys if some are forgotten."""
-        found = None if after is None else self.changes(PREFIX, prefix, after)
-        if after is None or found is None:
-            return KeyDelta(after or 0, self.db.applied, prefix, self.items(prefix), whole=True)
-        changed = tuple(one.row for one in found if one.kind is not ChangeKind.REMOVED)
-        deleted = tuple((one.row.key, one.index) for one in found if one.kind is ChangeKind.REMOVED)
-        return KeyDelta(after, max(after, self.db.applied), prefix, changed, deleted)
-
     def snapshot(self) -> tuple[KeysHead, Iterable[tuple[KeyValue, ...]]]:
         """See `Content.snapshot`."""
         head = KeysHead(tuple(self._tombstones.items()), self.swept_index, self.swept_lock)
@@ -352,4 +344,8 @@ class KeyTable(Content[KeyValue]):
         return self
 
 
-KEY_TABLE: Final = BaseTable("keys", KeyValue, "key", KeyTable)
+def _watch_needs(index: str, value: str) -> tuple[Need, ...]:
+    return (Need("key", READ, value, below=index != KEY),)
+
+
+KEY_TABLE: Final = BaseTable("keys", KeyValue, "key", KeyTable, watch_needs=_watch_needs)

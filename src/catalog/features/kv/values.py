@@ -46,24 +46,6 @@ class KeyValue:
 
 
 @frozen
-class KeyDelta:
-    """The changes under a prefix after `since`, up to and including `index`.
-
-    Each changed key is listed once, as it is at `index`, without the values that it had in between.
-    """
-
-    since: int
-    index: int
-    prefix: str
-    changed: tuple[KeyValue, ...]
-    """The changed keys, in the order of their last change."""
-    deleted: tuple[tuple[str, int], ...] = ()
-    """Deleted keys, with the indexes of their deletion, in that order; none if `whole`."""
-    whole: bool = False
-    """True if `changed` has all keys under the prefix, and replaces what the reader has."""
-
-
-@frozen
 class KeyChange:
     """A key was written or deleted."""
 

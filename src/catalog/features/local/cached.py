@@ -18,14 +18,14 @@ import trio
 from attrs import define, evolve
 
 from catalog.errors import PermissionDenied, Unavailable
-from catalog.features.gossip_services.mixed import MixedTransport
+from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.queries import Lookup
+from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import View
 from catalog.rpc.request import Ask, Request
 from catalog.store.query import Reply
 from catalog.watch.background import background_task
-from catalog.watch.multiplexer import Direct, Multiplexer, Transport
-from catalog.watch.subscriptions import Subscription
+from catalog.watch.multiplexer import Direct, Multiplexer
 
 Key: TypeAlias = tuple[str, str, str]
 """Data centre, name of the service, and token."""
@@ -100,16 +100,19 @@ class LookupCache:
         if copy is None:
             if len(self._copies) >= self._copies_max:
                 self._copies.pop(next(iter(self._copies))).scope.cancel()
-            transport: Transport = self._transport
-            if key[0] or self._authorized:
-                transport = Direct(partial(self._ask_for, key))
-            if key[0]:  # the gossip instances of this data centre are added by the caller
-                transport = MixedTransport(transport, partial(self._ask_for, key), self._nursery)
-            copy = Copy(Subscription(key[1], transport, random=self._random), trio.CancelScope())
+            copy = Copy(self._subscribe(key), trio.CancelScope())
             self._nursery.start_soon(self._follow, key, copy)
         copy.used = trio.current_time()
         self._copies[key] = copy
         return copy.subscription
+
+    def _subscribe(self, key: Key) -> Subscription:
+        (datacenter, name, _), ask = key, partial(self._ask_for, key)
+        if datacenter:  # the gossip instances of this data centre are added by the caller
+            names = GossipNames(ask, self._nursery)
+            return MixedSubscription(name, Direct(ask), names, random=self._random)
+        transport = Direct(ask) if self._authorized else self._transport
+        return Subscription(name, transport, random=self._random)
 
     async def _ask_for(self, key: Key, request: Request[Any]) -> Any:
         """Send a request for a copy; without permission for the service the copy ends."""

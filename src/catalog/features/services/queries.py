@@ -26,7 +26,7 @@ from catalog.limits import (
     seconds,
 )
 from catalog.rpc.needs import FILTERED
-from catalog.rpc.request import T_co, request
+from catalog.rpc.request import Answerer, T_co, request
 from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
@@ -164,3 +164,9 @@ def arranged(
     with db.untracked():  # positions change all the time, and must not wake the readers
         here = positions.get(near)
         return tuple(sorted(found, key=distance))
+
+
+@request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)
+@frozen
+class GossipServices(ServiceQuery[tuple[str, ...] | None]):
+    """Return the services that have or had gossip instances; `None`: all, there are no servers."""

@@ -28,17 +28,15 @@ from catalog.features.services.records import (
 )
 from catalog.features.services.sharing import Sharing
 from catalog.features.services.values import (
-    Change,
     CheckState,
-    Delta,
     Instance,
     Node,
     NodeCheck,
     NodeView,
     Service,
-    Update,
     View,
 )
+from catalog.rpc.needs import READ, Need
 from catalog.store.changes import ChangeLog
 from catalog.store.content import ALL, Edit, Group, Indexes, net_changes, rebased
 from catalog.unchecked import evolve_unchecked
@@ -83,8 +81,6 @@ class ServiceTable(Content[Instance]):
         """Results of `view`, until the service changes."""
         self._tags: dict[str, tuple[str, ...]] = {}
         """The tags of each service, until it changes."""
-        self._updates: dict[tuple[str, int], Delta] = {}
-        """Results of `update` since the last change."""
         self._sharing: Sharing | None = None
 
     # Reads.
@@ -248,7 +244,6 @@ class ServiceTable(Content[Instance]):
     def commit(self, edits: Sequence[Edit]) -> Iterable[Group]:
         """Combine all changes of one instance into one, and update the indexes."""
         index, groups = self.db.applied, dict[Group, None]()
-        self._updates.clear()
         for key, (old, new) in net_changes(edits).items():
             if isinstance(key, str):
                 groups[NODES] = groups[BY_NODE, key] = None
@@ -295,21 +290,6 @@ class ServiceTable(Content[Instance]):
         if after >= self.index_of(index, value):
             return ()  # without changes, the length of the log does not matter
         return self._changes.since(value, after) if index == BY_SERVICE else None
-
-    def update(self, name: str, after: int) -> Update:
-        """Return the changes of a service after an index, or a view if they are forgotten.
-
-        All subscribers get the same object until the next change, so that it is encoded once.
-        """
-        update = self._updates.get((name, after))
-        if update is None:
-            found = self.changes(BY_SERVICE, name, after)
-            if found is None:
-                return self.view(name)
-            index = max(after, self.index_of(BY_SERVICE, name))
-            changes = tuple(Change(one.index, one.kind, one.row) for one in found)
-            update = self._updates[name, after] = Delta(after, index, name, changes)
-        return update
 
     def snapshot(self) -> tuple[ServicesHead, Iterable[NodeRow]]:
         """Return one part for each node."""
@@ -360,7 +340,17 @@ class ServiceTable(Content[Instance]):
         return self
 
 
-SERVICE_TABLE: Final = BaseTable("services", Instance, "key", ServiceTable)
+def _watch_needs(index: str, value: str) -> tuple[Need, ...]:
+    """Return the needs of a subscription, which gets all of its instances or none."""
+    services = (
+        Need("service", READ, value) if index == BY_SERVICE else Need("service", READ, below=True)
+    )
+    return services, Need("node", READ, below=True)
+
+
+SERVICE_TABLE: Final = BaseTable(
+    "services", Instance, "key", ServiceTable, watch_needs=_watch_needs
+)
 
 
 def has_meta(one: Node | Service, wanted: Mapping[str, str]) -> bool:

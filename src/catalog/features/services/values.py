@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from sys import intern
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar
 
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
@@ -354,22 +354,6 @@ class Change:
     kind: ChangeKind
     instance: Instance
     """The new state; the last one if the instance was removed."""
-
-
-@frozen
-class Delta:
-    """The changes of a service after `since`, up to and including `index`."""
-
-    ENCODE_ONCE: ClassVar[bool] = True
-
-    since: int
-    index: int
-    name: str
-    changes: tuple[Change, ...]
-
-
-Update: TypeAlias = View | Delta
-"""An answer to a subscriber: the whole state, or the changes."""
 
 
 @frozen

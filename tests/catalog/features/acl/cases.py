@@ -52,7 +52,6 @@ from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.events.requests import Events, FireEvent
-from catalog.features.gossip_services.requests import GossipServices
 from catalog.features.history.requests import (
     History,
     InstancesAt,
@@ -107,7 +106,14 @@ from catalog.features.services.commands import (
     SetCheck,
     SetNodeHealth,
 )
-from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.queries import (
+    Checks,
+    GetNode,
+    GossipServices,
+    Lookup,
+    Nodes,
+    Services,
+)
 from catalog.features.sessions.table import (
     CreateSession,
     DestroySession,
@@ -119,7 +125,7 @@ from catalog.features.sessions.values import Session
 from catalog.rpc.request import Request
 from catalog.store.command import Command
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
-from catalog.watch.requests import Follow, FollowKeys, FollowMany
+from catalog.watch.requests import Watch, WatchMany
 
 OPEN = "open"
 ID, OTHER = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12")
@@ -216,10 +222,10 @@ REQUESTS: dict[str, list[Request[Any]]] = {
         Authorize(()), History(), InstancesAt(2**42), Overview(), LockHolders(),
     ],
     "key:read:ka": [Get("ka"), Get("ka", after=1)],
-    "key:read:ka*": [FollowKeys("ka", None),
-                     FollowMany("a", 1, prefixes=((1, FollowKeys("ka", None)),))],
-    "service:read:sv-a node:read:*": [Follow("sv-a", None),
-                                      FollowMany("b", 1, ((1, Follow("sv-a", None)),))],
+    "key:read:ka*": [Watch("keys", "prefix", "ka", None),
+                     WatchMany("a", 1, ((1, Watch("keys", "prefix", "ka", None)),))],
+    "service:read:sv-a node:read:*": [Watch("services", "service", "sv-a"),
+        WatchMany("b", 1, ((1, Watch("services", "service", "sv-a")),))],
     "service:read:sv-local": [LocalService("mine")],
     "service:write:sv-local": [
         Register(LOCAL), Drain("mine"), Heartbeat("mine"), Report("ttl"),

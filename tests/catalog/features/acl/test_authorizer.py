@@ -38,7 +38,7 @@ from catalog.features.sessions.values import Session
 from catalog.store.command import Refusal
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
-from catalog.watch.requests import Follow
+from catalog.watch.requests import Watch
 
 ROOT = "root"
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}
@@ -163,7 +163,7 @@ async def test_the_case_of_a_service_name_gives_no_other_permissions(agent, make
     secret = await make_token(agent, {**rules, "service_prefix": {"": {"policy": "write"}}})
 
     with pytest.raises(PermissionDenied):
-        await agent.ask(Follow("WEB", None, acl_token=secret))
+        await agent.ask(Watch("services", "service", "WEB", None, acl_token=secret))
     with pytest.raises(PermissionDenied):
         await agent.ask(Register(Service("Web", "other"), acl_token=secret))
 

@@ -10,8 +10,7 @@ from attrs import evolve
 from catalog import PermissionDenied, Service, connect
 from catalog.config.access import AccessConfig
 from catalog.errors import TokenNotFound
-from catalog.features.gossip_services.requests import GossipServices
-from catalog.features.services.queries import Lookup, Nodes, Services
+from catalog.features.services.queries import GossipServices, Lookup, Nodes, Services
 
 ROOT = "root"
 WEB = Service("web", replication="gossip")

@@ -50,7 +50,7 @@ from catalog.interfaces.http.endpoint import Site
 from catalog.store.query import Reply
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
-from catalog.watch.requests import FollowMany
+from catalog.watch.requests import WatchMany
 from tests.catalog.features.acl import cases
 from tests.catalog.standard import REQUESTS
 from tests.catalog.stores import COMMANDS
@@ -165,7 +165,7 @@ class World:
             answer = await self.http.request(method, path, content=content, headers=headers)
             in_part = answer.status_code == 409 and "Permission denied" in answer.text
             return answer.status_code == 403 or in_part, answer.text
-        if isinstance(case, FollowMany):  # a server refuses the same poll twice
+        if isinstance(case, WatchMany):  # a server refuses the same poll twice
             case = evolve(case, id=uuid4().hex)
         try:
             found = await self.port.ask(evolve(case, acl_token=secret))

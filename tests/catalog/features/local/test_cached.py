@@ -38,7 +38,7 @@ class Servers(LocalReplica):
     def followed(self) -> set[str]:
         """Names of the services to which the agent subscribes."""
         clients = self.subscriptions._clients.values()
-        return {cursor.request.name for one in clients for cursor in one.cursors.values()}
+        return {cursor.topic[2] for one in clients for cursor in one.cursors.values()}
 
 
 @pytest.fixture

@@ -1,0 +1,108 @@
+"""Subscriptions to services that may have instances of both kinds.
+
+Servers send changes from their log, which has no gossip instances. So one blocking query asks the
+agent which services have such instances. Those are followed by blocking lookups at the agent, and
+the subscription finds the changes by comparing the results.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from random import Random
+from typing import Final
+
+import trio
+
+from catalog import CatalogError, Consistency, Transport
+from catalog.features.services.queries import GossipServices, Lookup
+from catalog.features.services.subscription import Subscription
+from catalog.features.services.values import RAFT
+from catalog.rpc.request import Ask
+
+LOOKUP_SECONDS: Final = 5.0
+"""The longest wait of a blocking lookup; its result shows that there is contact."""
+WATCH_SECONDS: Final = 30.0
+"""The longest wait of the blocking query. It is not repeated if no subscription is left."""
+RETRY_SECONDS: Final = 1.0
+
+
+class GossipNames:
+    """The names of the services with gossip instances, for all subscriptions of a client."""
+
+    def __init__(self, ask: Ask, nursery: trio.Nursery) -> None:
+        self.ask = ask
+        self._nursery = nursery
+        self._names: frozenset[str] | None = frozenset()
+        """See `GossipServices`."""
+        self._known: trio.Event | None = None
+        """Set once `_names` was read; `None` while it is not kept current."""
+        self._pending: dict[trio.CancelScope, str] = {}
+        """The requests that wait at a server, with the names of their services."""
+
+    async def unless_gossip(self, name: str, request: Callable[[], Awaitable[None]]) -> bool:
+        """Run a request, or cancel it when a service has gossip instances; false in that case."""
+        if self._uses_gossip(name):
+            return False
+        with trio.CancelScope() as scope:
+            self._pending[scope] = name
+            try:
+                if self._known is None:
+                    self._known = trio.Event()
+                    self._nursery.start_soon(self._watch, self._known)
+                if not self._known.is_set():
+                    await self._known.wait()
+                await request()
+            finally:
+                del self._pending[scope]
+        return not scope.cancelled_caught
+
+    def _uses_gossip(self, name: str) -> bool:
+        return self._names is None or name in self._names
+
+    async def _watch(self, known: trio.Event) -> None:
+        after = None
+        while self._pending:
+            try:
+                reply = await self.ask(GossipServices(after=after, wait=WATCH_SECONDS))
+            except CatalogError:
+                known.set()
+                await trio.sleep(RETRY_SECONDS)
+                continue
+            after = reply.index
+            self._names = None if reply.value is None else frozenset(reply.value)
+            for scope, name in self._pending.items():
+                if self._uses_gossip(name):
+                    scope.cancel()
+            known.set()
+        self._known = None
+
+
+class MixedSubscription(Subscription):
+    """Follows the servers' feed until the service has gossip instances, and then its lookups."""
+
+    def __init__(
+        self, name: str, transport: Transport, names: GossipNames, *, random: Random
+    ) -> None:
+        super().__init__(name, transport, random=random)
+        self._names = names
+        self._merged = False
+        """True once the copy has the index of a lookup, which is not an index of the log."""
+
+    async def _request(self, after: int | None, wait: float) -> None:
+        from_servers = partial(super()._request, after, wait)
+        if self._merged or not await self._names.unless_gossip(self.name, from_servers):
+            await self._look_up(after, min(wait, LOOKUP_SECONDS))
+
+    async def _look_up(self, after: int | None, wait: float) -> None:
+        asked = trio.current_time()
+        consistency = Consistency.DEFAULT if after is None else Consistency.STALE
+        reply = await self._names.ask(
+            Lookup(self.name, healthy=False, consistency=consistency, after=after, wait=wait)
+        )
+        instances = reply.value.instances
+        if reply.cached and self._copy.index:  # no server has answered, so its instances stay
+            kept = (one for one in self._copy.rows if one.service.replication == RAFT)
+            instances = (*kept, *(one for one in instances if one.service.replication != RAFT))
+        self._merged = True
+        self._report(self._copy.replace(instances, reply.value.index), asked + wait, reply.age)
