@@ -14,8 +14,8 @@ class; logs contain these tags, so a class that is renamed keeps its old one in 
 `ENCODE_ONCE = True` is embedded as bytes, which are cached: it is sent to many readers.
 
 Equal values have equal bytes: fields are in the order of the class, and mappings are sorted when a
-value is made (`limits.frozen_mapping`). A field that has its default is omitted, so a default must never
-change. A test compares all of them.
+value is made (`limits.frozen_mapping`). A field that has its default is omitted, so a default must
+never change. Tests compare all tags and defaults with those of earlier releases.
 """
 
 from __future__ import annotations

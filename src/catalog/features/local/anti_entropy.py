@@ -261,7 +261,7 @@ class AntiEntropy:
     async def look(
         self, node: str, check_id: str, *, after: int | None, wait: float
     ) -> Reply[NodeView | None]:
-        """Read a node (empty: this one) with the token of a check's service; see `Read`."""
+        """Read a node (empty: this one) with the token of a check's service; see `Query`."""
         name = node or self.local.node.name
         token = self.local.registrations[self.local.owner(check_id)].token
         return await self._ask(GetNode(name, after=after, wait=wait, acl_token=token))

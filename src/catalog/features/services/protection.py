@@ -6,13 +6,13 @@ would send all clients to the few remaining instances, and overload these as wel
 apply a rule like Eureka's self-preservation:
 
 * If the instances on nodes that failed within one window exceed a share of all instances, evictions
-  are *frozen*: nodes that fail from then on stay in use, and their health says why.
+  are *paused*: nodes that fail from then on stay in use, and their health says why.
 * Meanwhile no node is deregistered because gossip has forgotten it. Nodes that leave are.
 * When enough nodes are alive again or have left, evictions resume: nodes that are still failed
   become critical.
 
-A single node never starts a freeze. Nodes that were evicted before it stay evicted. A new leader
-continues a freeze, because it finds the nodes that were kept in the catalog. Failures that were
+A single node never starts a pause. Nodes that were evicted before it stay evicted. A new leader
+continues a pause, because it finds the nodes that were kept in the catalog. Failures that were
 written before its term do not count.
 
 This module is pure: the caller passes the time.
@@ -37,12 +37,12 @@ from catalog.store.command import Command
 KEPT: Final = CheckState(GOSSIP_CHECK, Status.PASSING, KEPT_OUTPUT)
 """The health of a node that is failed and stays in use."""
 NODES_MIN: Final = 2
-"""Fewer failed nodes never start a freeze."""
+"""Fewer failed nodes never start a pause."""
 
 
 @define
 class EvictionGuard:
-    """Remembers recent failures, and decides whether evictions are frozen."""
+    """Remembers recent failures, and decides whether evictions are paused."""
 
     share: float
     """The share of all instances whose failure within one window freezes evictions."""
@@ -52,7 +52,7 @@ class EvictionGuard:
     _since: dict[str, float] = Factory(dict)
     """The time of each node's failure; `-inf`: before this leader's term."""
     _begun: float = inf
-    """While evictions are frozen: failures since this time count."""
+    """While evictions are paused: failures since this time count."""
 
     def admit(
         self,
@@ -62,7 +62,7 @@ class EvictionGuard:
         *,
         now: float,
     ) -> tuple[Command[Any], ...]:
-        """Return the operations to write: those that were passed, except for frozen evictions.
+        """Return the operations to write: those that were passed, except for paused evictions.
 
         Args:
             operations: the result of `reconcile`.
@@ -109,7 +109,7 @@ class EvictionGuard:
 def _instead(
     operation: Command[Any], nodes: Mapping[str, NodeView], members: Mapping[str, MemberView]
 ) -> Command[Any] | None:
-    """Return the operation to write while evictions are frozen; `None`: none."""
+    """Return the operation to write while evictions are paused; `None`: none."""
     match operation:
         case SetNodeHealth(name, Status.CRITICAL):
             if nodes[name].health == KEPT:
