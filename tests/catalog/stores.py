@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from catalog import STANDARD, Applied, Command, Feature, Store
+from catalog import STANDARD, Applied, Batch, Command, Feature, Store, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
+from catalog.features.kv.commands import ReadKey
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
@@ -15,6 +16,7 @@ from catalog.features.services.values import Change, NodeView, View
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.features.sessions.values import Session
 from catalog.server import CLUSTER
+from catalog.store.changes import CHANGES_MAX
 from catalog.store.content import Topic
 from catalog.store.schema import Schema
 from catalog.store.write import encode
@@ -41,16 +43,41 @@ def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = Non
     return list(store.apply(run))
 
 
+def commit(store: Store, index: int, *commands: Command[Any], stamp: int | None = None) -> Applied:
+    """Apply these commands, which may be none, as one entry at an index."""
+    store.applied = index - 1
+    (applied,) = write(store, Batch(commands or [ReadKey("-", required=False)]), stamp=stamp)
+    return applied
+
+
+def undone(*commands: Command[Any]) -> Transaction:
+    """Return a transaction that carries out these commands, and then fails."""
+    return Transaction([*commands, ReadKey("there is no such key")])
+
+
+def tables_of(store: Store) -> list[bytes]:
+    """Return the snapshot of a store without its index and its clock."""
+    return list(store.snapshot())[1:]
+
+
 class Registry(Store):
     """A store with the standard features, which also collects the topics that change."""
 
-    def __init__(self, features: Sequence[Feature] = FEATURES) -> None:
+    def __init__(
+        self, features: Sequence[Feature] = FEATURES, *, changes_max: int = CHANGES_MAX
+    ) -> None:
+        self._changes_max = changes_max
         super().__init__(features)
+        self._features = features
         self._topics: dict[Topic, None] = {}
 
     def _commit(self, edits: Any) -> None:
         super()._commit(edits)
         self._topics.update(self._changed)
+
+    def _set_contents(self, contents: Any) -> None:
+        super()._set_contents(contents)
+        contents[SERVICE_TABLE]._changes.limit = self._changes_max
 
     def drain(self) -> set[Topic]:
         """Return the topics that have changed since the last call."""
@@ -59,6 +86,12 @@ class Registry(Store):
 
     def to_bytes(self) -> bytes:
         return b"".join(self.snapshot())
+
+    def copy(self) -> Registry:
+        """Return another replica, which is restored from a snapshot of this one."""
+        copy = Registry(self._features)
+        copy.restore(self.to_bytes())
+        return copy
 
     def lookup(self, name: str, *, healthy: bool = True, tag: str | None = None) -> View:
         return self[SERVICE_TABLE].view(name, healthy=healthy).select(tag=tag)

@@ -276,7 +276,7 @@ def machine_looks_at_its_clock(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/state/test_old_entries.py::test_stricter_validators_change_no_result",
+        "tests/catalog/store/test_old_entries.py::test_stricter_validators_change_no_result",
         rows="tests.sabotage.registry",
     )
 )

@@ -44,6 +44,7 @@ class ChangeLog(Generic[Row]):
 
     floor: int = 0
     """The log is complete after this index."""
+    limit: int = CHANGES_MAX
     _groups: deque[Hashable] = Factory(deque)
     """The group of each change, in the order of the changes."""
     _changes: dict[Hashable, deque[RowChange[Row]]] = Factory(dict)
@@ -52,7 +53,7 @@ class ChangeLog(Generic[Row]):
         """Add a change; drop the oldest one if there are too many."""
         self._groups.append(group)
         self._changes.setdefault(group, deque()).append(change)
-        if len(self._groups) > CHANGES_MAX:
+        if len(self._groups) > self.limit:
             oldest = self._groups.popleft()
             forgotten = self._changes[oldest].popleft()
             self.floor = max(self.floor, forgotten.index)

@@ -4,67 +4,91 @@ from __future__ import annotations
 
 import pytest
 
-from catalog.errors import ProtocolError
+from catalog import CheckState, Node, ProtocolError, Service, Status, Store, TtlCheck
+from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.kv.values import KeyValue
+from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
+from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.features.services.checks import Status
-from catalog.features.services.values import CheckState, Instance, Node, Service
+from catalog.features.services.commands import (
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+    SetNodeHealth,
+)
+from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
-from catalog.store.snapshot import (
-    CoordinatesImage,
-    Image,
-    InstanceRow,
-    KeysImage,
-    NodeRow,
-    QueriesImage,
-    ServicesImage,
-    SessionsImage,
-    Tombstone,
-)
-
-NODE = Node("n1", "10.0.0.1")
-HEALTH = CheckState("serfHealth", Status.PASSING)
-STATES = (CheckState("c", Status.WARNING),)
-DISK = (CheckState("disk", Status.PASSING),)
-ROW = NodeRow(NODE, HEALTH, DISK, 1, 2, 4, (InstanceRow(Service("web"), STATES, 3, 4),))
-IMAGE = Image(
-    applied=9,
-    clock=1000,
-    services=ServicesImage((ROW,), (("web", 4),), 4, 2, 4, 0, 0, (1, 2, 3)),
-    keys=KeysImage((KeyValue("k", b"v", 0, 5, 5, 1, "s"),), (("gone", Tombstone(6, 0, 1)),), 0, 0),
-    sessions=SessionsImage((Session("s", "n1"),), 5, (("n1", 5),), 0),
-    delays=(("gone", 2000),),
-    queries=QueriesImage((PreparedQuery("q", QueryService("web")),), 7),
-    coordinates=CoordinatesImage((Coordinate("n1", (0.0, 1.0)),), 8),
-)
+from catalog.store.snapshot import parts_by_table
+from tests.catalog.stores import FEATURES, Registry, write
 
 
-def test_an_image_comes_back() -> None:
-    """An image is read as it was written, and its bytes are stable."""
-    assert Image.from_bytes(IMAGE.to_bytes()) == IMAGE
-    assert IMAGE.to_bytes() == Image.from_bytes(IMAGE.to_bytes()).to_bytes()
+@pytest.fixture
+def full(registry: Registry) -> Registry:
+    """A registry with rows in most tables, a tombstone and a lock-delay."""
+    answers = write(
+        registry,
+        RegisterNode(Node("n1", "10.0.0.1")),
+        SetNodeHealth("n1", Status.PASSING),
+        RegisterCheck("n1", CheckState("disk", Status.PASSING)),
+        RegisterService("n1", Service("web", checks=[TtlCheck(5)])),
+        *(CreateSession(Session(name, "n1")) for name in "st"),
+        *(Acquire(name, b"v", name) for name in "st"),
+        DestroySession("t"),
+        DeleteKey("t"),
+        SetQuery(PreparedQuery("q", QueryService("web"))),
+        SetCoordinates([Coordinate("n1", (0.0, 1.0))]),
+    )
+    assert all(answer.ok for answer in answers)
+    return registry
 
 
-def test_an_image_may_be_cut_anywhere() -> None:
-    """Chunks come as the disk or the network cut them."""
-    data = IMAGE.to_bytes()
-    for size in (1, 7, 1000):
-        chunks = (data[start : start + size] for start in range(0, len(data), size))
-        assert Image.from_chunks(chunks) == IMAGE
+@pytest.mark.parametrize("size", [1, 7, 1000, 1_000_000])
+def test_a_snapshot_comes_back_however_it_is_cut(full: Registry, size: int) -> None:
+    """Chunks come as the disk or the network cut them; instances get their node's data back."""
+    data, copy = full.to_bytes(), Registry()
+    copy.restore_chunks(data[start : start + size] for start in range(0, len(data), size))()
+
+    assert data == copy.to_bytes()
+    assert full.nodes() == copy.nodes()
 
 
-def test_rows_are_joined_again() -> None:
-    """A row gets its node and the node's health back."""
-    assert (Instance(NODE, Service("web"), HEALTH, STATES, 3, 4, DISK),) == ROW.joined()
+def test_a_snapshot_does_not_see_later_entries(full: Registry) -> None:
+    """It is encoded in another thread, while the store goes on."""
+    before, chunks = full.to_bytes(), full.snapshot()
+    write(full, DestroySession("s"), PutKey("k", b""), RegisterService("n1", Service("db")))
+
+    assert before == b"".join(chunks)
 
 
 @pytest.mark.parametrize(
-    "snapshot",
-    [b"", b"catalog/1\n" + IMAGE.to_bytes()[10:], IMAGE.to_bytes()[:-1], IMAGE.to_bytes() + b"\0"],
-    ids=["empty", "other version", "torn", "too long"],
+    ("damage", "text"),
+    [
+        (lambda _: b"", "ends too early"),
+        (lambda data: data[:-1], "ends too early"),
+        (lambda data: data + b"\0", "bytes after the end"),
+        (lambda data: b"catalog/2\n" + data[10:], "from quorumkit 0.1"),
+        (lambda data: b"catalog/9\n" + data[10:], "another version"),
+    ],
+    ids=["empty", "torn", "too long", "release 0.1", "later release"],
 )
-def test_an_invalid_snapshot_is_refused(snapshot: bytes) -> None:
+def test_an_invalid_snapshot_is_refused(full: Registry, damage, text: str) -> None:
     """A snapshot of another format, or a damaged one, is not half read."""
-    with pytest.raises(ProtocolError):
-        Image.from_bytes(snapshot)
+    other = Registry()
+    with pytest.raises(ProtocolError, match=text):
+        other.restore(damage(full.to_bytes()))
+
+    assert Registry().to_bytes() == other.to_bytes()
+
+
+def test_a_table_that_the_server_lacks_is_not_dropped(full: Registry) -> None:
+    """The snapshot is refused, with the name of the table."""
+    with pytest.raises(ProtocolError, match="the table 'queries'"):
+        Store([one for one in FEATURES if one.name != "queries"]).restore(full.to_bytes())
+
+
+def test_tools_read_a_snapshot_without_its_features(full: Registry) -> None:
+    """Tables that were never changed are not in it."""
+    parts = parts_by_table(full.to_bytes())
+
+    assert ["s"] == [entry["key"] for part in parts["keys"] for entry in part]
+    assert "acl-tokens" not in parts

@@ -6,8 +6,12 @@ from math import inf
 
 import pytest
 
-from catalog.features.coordinates.table import CoordinateTable
+from catalog import Node
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.features.services.commands import DeregisterNode, RegisterNode
+from catalog.features.services.queries import Nodes
+from tests.catalog.stores import undone, write
 
 A = Coordinate("a", (0.0, 0.0), height=0.0)
 B = Coordinate("b", (0.003, 0.004), height=0.001, adjustment=0.002)
@@ -22,28 +26,19 @@ def test_distance_includes_heights_and_adjustments() -> None:
     assert A.distance(Coordinate("c", (0.0,))) == inf
 
 
-def test_the_nearest_come_first() -> None:
+def test_the_nearest_come_first(registry) -> None:
     """Nodes without a coordinate come last, and keep their order."""
-    table = CoordinateTable()
-    for one in (A, B):
-        table.set(one)
-    things = [("x", 1), ("b", 2), ("y", 3), ("a", 4)]
+    write(registry, *(RegisterNode(Node(name, "h")) for name in "abxy"), SetCoordinates([A, B]))
 
-    assert table.sorted_near("a", things) == [4, 2, 1, 3]
-    assert table.sorted_near("nobody", things) == [1, 2, 3, 4]
+    def order(near: str) -> str:
+        return "".join(view.node.name for view in registry.find(Nodes(near=near))[0])
+
+    assert ["abxy", "baxy", "abxy"] == [order(near) for near in ("a", "b", "nobody")]
 
 
-def test_only_a_change_moves_the_index() -> None:
+def test_only_a_change_moves_the_index(registry) -> None:
     """Setting the same value, or a rollback, leaves the index unchanged."""
-    table = CoordinateTable()
-    table.set(A)
-    assert table.commit(3)
-    table.set(A)
-    assert not table.commit(4)
-    table.forget("a")
-    table.set(B)
-    table.rollback()
+    write(registry, RegisterNode(Node("a", "h")), RegisterNode(Node("b", "h")), SetCoordinates([A]))
+    write(registry, SetCoordinates([A]), undone(DeregisterNode("a"), SetCoordinates([B])))
 
-    assert not table.commit(5)
-    assert (3, (A,)) == (table.index, table.coordinates())
-    assert table.image() == CoordinateTable.from_image(table.image()).image()
+    assert ((A,), 3) == registry.find(Coordinates())[:2] == registry.copy().find(Coordinates())[:2]

@@ -8,12 +8,12 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from catalog.features.gossip_services.view import Topic
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import RegisterNode, RegisterService, SetNodeHealth
 from catalog.features.services.values import Node, Service
 from catalog.store.command import Applied
+from catalog.store.content import Topic
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]
@@ -41,18 +41,28 @@ async def woken(nursery: trio.Nursery, watched: Registry, *topics: Topic) -> lis
 
 async def test_a_key_wakes_itself_and_its_prefixes(watched, write, nursery) -> None:
     """Readers of other keys and prefixes are not woken."""
-    topics = [("key", "a/b"), ("key", "a"), ("key", "a/bc")]
-    topics += [("prefix", ""), ("prefix", "a/"), ("prefix", "a/b"), ("prefix", "a/bc")]
+    topics = [("keys", "key", "a/b"), ("keys", "key", "a"), ("keys", "key", "a/bc")]
+    topics += [
+        ("keys", "prefix", ""),
+        ("keys", "prefix", "a/"),
+        ("keys", "prefix", "a/b"),
+        ("keys", "prefix", "a/bc"),
+    ]
     found = await woken(nursery, watched, *topics)
     write(watched, PutKey("a/b", b""))
     await wait_all_tasks_blocked()
 
-    assert {("key", "a/b"), ("prefix", ""), ("prefix", "a/"), ("prefix", "a/b")} == set(found)
+    assert {
+        ("keys", "key", "a/b"),
+        ("keys", "prefix", ""),
+        ("keys", "prefix", "a/"),
+        ("keys", "prefix", "a/b"),
+    } == set(found)
     write(watched, DeleteKey("", recurse=True), PutKey("a", b""), PutKey("a/bc", b""))
     await wait_all_tasks_blocked()
     assert set(topics) == set(found)
-    assert not watched._callbacks
-    assert not watched._prefix_lengths
+    assert not watched._watchers._callbacks
+    assert not watched._watchers._prefix_lengths
 
 
 async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> None:
@@ -60,7 +70,7 @@ async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> 
     done = []
 
     async def wait() -> None:
-        await watched.wait_change(("key", "a"), ("service", "web"))
+        await watched.wait_change(("keys", "key", "a"), ("services", "service", "web"))
         done.append(True)
 
     nursery.start_soon(wait)
@@ -69,12 +79,14 @@ async def test_a_reader_may_wait_for_several_topics(watched, write, nursery) -> 
     await wait_all_tasks_blocked()
 
     assert done == [True]
-    assert not watched._callbacks
+    assert not watched._watchers._callbacks
 
 
 async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) -> None:
     """Any value may have changed."""
-    found = await woken(nursery, watched, ("key", "a"), ("prefix", "b"), ("nodes", ""))
+    found = await woken(
+        nursery, watched, ("keys", "key", "a"), ("keys", "prefix", "b"), ("services", "nodes", "")
+    )
     watched.restore(Registry().to_bytes())
     await wait_all_tasks_blocked()
 
@@ -84,8 +96,8 @@ async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) ->
 
 async def test_readers_of_other_topics_are_not_woken(watched, write, nursery) -> None:
     """Ten thousand readers sleep through changes of a service, a key and a node."""
-    topics = [(kind, f"x{number}") for number in range(2500) for kind in ("key", "service")]
-    topics += [(kind, f"x{number}") for number in range(2500) for kind in ("prefix", "node")]
+    groups = ("keys", "key"), ("keys", "prefix"), ("services", "service"), ("services", "node")
+    topics = [(*group, f"x{number}") for number in range(2500) for group in groups]
     found = await woken(nursery, watched, *topics)
     write(
         watched,
@@ -99,14 +111,16 @@ async def test_readers_of_other_topics_are_not_woken(watched, write, nursery) ->
 
     write(watched, PutKey("x17", b""))
     await wait_all_tasks_blocked()
-    assert {("key", "x17"), ("prefix", "x17"), ("prefix", "x1")} == set(found)
+    assert {("keys", "key", "x17"), ("keys", "prefix", "x17"), ("keys", "prefix", "x1")} == set(
+        found
+    )
     nursery.cancel_scope.cancel()
 
 
 async def test_a_cancelled_reader_leaves_nothing_behind(watched) -> None:
     """Callbacks of cancelled readers must not accumulate."""
     with trio.move_on_after(0):
-        await watched.wait_change(("key", "a"), ("prefix", "b"))
+        await watched.wait_change(("keys", "key", "a"), ("keys", "prefix", "b"))
 
-    assert not watched._callbacks
-    assert not watched._prefix_lengths
+    assert not watched._watchers._callbacks
+    assert not watched._watchers._prefix_lengths

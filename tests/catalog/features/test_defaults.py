@@ -2,43 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import attrs
 
-from catalog.config import autopilot
-from catalog.features.acl import values as access
-from catalog.features.coordinates import values as coordinates
-from catalog.features.kv import values as keys
-from catalog.features.queries import values as prepared_queries
-from catalog.features.services import checks
-from catalog.features.services import values as services
-from catalog.features.sessions import values as sessions
-from catalog.store import snapshot
-from catalog.values import commands, results
-
-STORED = (
-    access,
-    autopilot,
-    checks,
-    commands,
-    keys,
-    coordinates,
-    services,
-    sessions,
-    prepared_queries,
-    results,
-    snapshot,
-)
+from tests.catalog.stores import Registry
 
 FROZEN = """
 Acquire.flags=0
 AliasCheck.node=
 AliasCheck.service_id=
-Applied.detail=
-Applied.parts=()
-Applied.refusal=None
-Applied.values=()
 BootstrapAccess.reset=None
 CheckState.create_index=0
 CheckState.extensions={}
@@ -73,8 +46,6 @@ HttpCheck.method=GET
 HttpCheck.tls_server_name=
 HttpCheck.tls_skip_verify=False
 Identity.datacenters=()
-Image.access=None
-Image.rules=None
 Instance.node_checks=()
 KeyValue.create_index=0
 KeyValue.flags=0
@@ -111,9 +82,6 @@ Probe.success_before_passing=1
 Probe.timeout=10.0
 PutKey.cas=None
 PutKey.flags=0
-QueryResult.datacenter=
-QueryResult.failovers=0
-QueryResult.near=
 QueryService.failover=Failover(nearest_n=0, datacenters=())
 QueryService.ignore_check_ids=()
 QueryService.near=
@@ -130,7 +98,6 @@ RegisterNode.update=True
 RegisterService.cas=None
 RegisterService.keep_checks=False
 Release.flags=0
-ResolvedToken.roles=()
 Role.create_index=0
 Role.description=
 Role.identities=()
@@ -200,6 +167,23 @@ def shown(default: Any) -> Any:
     return "computed" if default.takes_self else factory()
 
 
+def stored_classes() -> set[type]:
+    """Return the classes of all values in log entries and snapshots."""
+    store = Registry()
+    todo = list(store.schema.commands.values())
+    for table in store.tables.values():
+        todo += [table.row, store[table].head_type, store[table].part_type]
+    found = set()
+    while todo:
+        kind = todo.pop()
+        todo += get_args(kind)
+        if isinstance(kind, type) and attrs.has(kind) and kind not in found:
+            found.add(kind)
+            todo += [one.type for one in attrs.fields(attrs.resolve_types(kind))]
+            todo += [base for base in kind.__bases__ if attrs.has(base)]
+    return found
+
+
 def test_defaults_are_frozen() -> None:
     """Log entries omit fields with the default: another one would change what they mean.
 
@@ -208,9 +192,7 @@ def test_defaults_are_frozen() -> None:
     """
     found = {
         f"{kind.__name__}.{one.name}={shown(one.default)}"
-        for module in STORED
-        for kind in vars(module).values()
-        if isinstance(kind, type) and attrs.has(kind)
+        for kind in stored_classes()
         for one in attrs.fields(kind)
         if one.default is not attrs.NOTHING and not one.inherited
     }

@@ -1,25 +1,21 @@
-"""Tests of the change history, which is complete after its floor."""
+"""Tests of the log of changes, which is complete after its floor."""
 
 from __future__ import annotations
 
-from catalog.watch.history import History
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog.features.services.values import Change, Instance, Node, Service
-from catalog.store.changes import ChangeKind
-
-INSTANCE = Instance(Node("n1", "10.0.0.1"), Service("web"), None, (), 1, 1)
+from catalog.store.changes import ChangeKind, ChangeLog, RowChange
 
 
-def change(index: int) -> Change:
+def change(index: int) -> RowChange[str]:
     """Return some change at an index."""
-    return Change(index, ChangeKind.UPDATED, INSTANCE)
+    return RowChange(index, ChangeKind.UPDATED, "row")
 
 
 def test_changes_come_in_order_and_by_name() -> None:
     """A subscriber gets what happened to its service since, oldest first."""
-    history = History()
+    history = ChangeLog()
     for index, name in enumerate(("web", "db", "web", "web"), 1):
         history.record(name, change(index))
 
@@ -30,7 +26,7 @@ def test_changes_come_in_order_and_by_name() -> None:
 
 def test_the_oldest_is_forgotten_and_the_floor_says_so() -> None:
     """Subscribers that need a dropped change get None, and the others are served."""
-    history = History(changes_max=2)
+    history = ChangeLog(limit=2)
     for index in (1, 2, 3):
         history.record("web", change(index))
 
@@ -41,7 +37,7 @@ def test_the_oldest_is_forgotten_and_the_floor_says_so() -> None:
 
 def test_before_the_floor_nothing_is_known() -> None:
     """After a restore the past begins at the snapshot, whatever the name."""
-    history = History(floor=10)
+    history = ChangeLog(floor=10)
 
     assert history.since("web", 9) is None
     assert history.since("web", 10) == ()
@@ -57,7 +53,7 @@ def test_the_history_is_complete(
     steps: list[tuple[int, str]], changes_max: int, after: int
 ) -> None:
     """The result has all changes after an index, or is None. Changes may share an index."""
-    history, log, index = History(changes_max=changes_max), [], 1
+    history, log, index = ChangeLog(limit=changes_max), [], 1
     for step, name in steps:
         index += step
         history.record(name, change(index))

@@ -1,4 +1,4 @@
-"""Tests of `Registry`: results, snapshots, notifications and subscriptions."""
+"""The standard features in one store: results, snapshots, notifications and subscriptions."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ def test_every_command_is_answered_with_its_index(registry: Registry, write: Wri
 
 
 def test_a_refused_command_stops_no_server(registry: Registry, write: Write) -> None:
-    """Impossible and invalid commands get a refusal, and the next entry is applied."""
-    answers = write(registry, SetCheck("n1", "c", Status.PASSING), b"noise", *UP)
+    """An impossible command gets a refusal, and the next entry is applied."""
+    answers = write(registry, SetCheck("n1", "c", Status.PASSING), *UP)
 
-    expected = [UNKNOWN_NODE, Refusal.MALFORMED, None, None, None]
+    expected = [UNKNOWN_NODE, None, None, None]
     assert expected == [answer.refusal for answer in answers]
-    assert registry.applied == 5
+    assert registry.applied == 4
 
 
 def test_a_batch_is_one_entry(registry: Registry, write: Write) -> None:
@@ -95,20 +95,21 @@ def test_drain_names_what_changed_once(registry: Registry, write: Write) -> None
     """Waiters of what changed are woken, once, and no others."""
     write(registry, *UP, PutKey("k", b""))
     assert {
-        ("everything", ""),
-        ("node", "n1"),
-        ("nodes", ""),
-        ("service", "web"),
-        ("services", ""),
-        ("checks", ""),
-        ("checks", "critical"),
-        ("checks", "passing"),
-        ("key", "k"),
-        ("history", ""),
-    } == registry.drain().topics.keys()
+        ("services", "", ""),
+        ("services", "node", "n1"),
+        ("services", "nodes", ""),
+        ("services", "service", "web"),
+        ("services", "definitions", ""),
+        ("services", "status", ""),
+        ("services", "status", "critical"),
+        ("services", "status", "passing"),
+        ("keys", "", ""),
+        ("keys", "key", "k"),
+        ("history", "", ""),
+    } == registry.drain()
     assert not registry.drain()
 
-    write(registry, *UP[:2], PutKey("k", b""), DeleteKey("gone"), b"noise")
+    write(registry, *UP[:2], PutKey("k", b""), DeleteKey("gone"))
     assert not registry.drain()
 
 
@@ -118,7 +119,7 @@ def test_a_check_result_concerns_no_list_of_services(registry: Registry, write: 
     registry.drain()
     write(registry, SetCheck("n1", "c", Status.WARNING))
 
-    assert not {("services", ""), ("nodes", "")} & registry.drain().topics.keys()
+    assert not {("services", "definitions", ""), ("services", "nodes", "")} & registry.drain()
 
 
 def test_a_restored_registry_is_equal(registry: Registry, write: Write) -> None:
@@ -164,7 +165,7 @@ def test_a_restore_wakes_all_readers_and_resets_the_history(
     copy = Registry()
     copy.restore(registry.to_bytes())
 
-    assert copy.drain().everything
+    assert 1 == copy.restored
     assert copy.changes("web", 2) is None
     assert copy.lookup("web", healthy=False) == copy.update("web", 2)
     assert copy.changes("web", 3) == ()

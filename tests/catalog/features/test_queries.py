@@ -47,18 +47,23 @@ def full(registry: Registry, write: Write) -> Registry:
 @pytest.mark.parametrize(
     ("read", "expected", "index", "topics"),
     [
-        (Services(), {"db": (), "web": ("v1", "v2")}, 6, [("services", "")]),
-        (Services(node_meta=EAST), {"web": ("v1",)}, 6, [("services", ""), ("nodes", "")]),
-        (Keys("a/"), ("a/1/x", "a/1/y", "a/2"), 10, [("prefix", "a/")]),
-        (Keys("a/", separator="/"), ("a/1/", "a/2"), 10, [("prefix", "a/")]),
-        (Keys("", separator="/"), ("a/", "b"), 11, [("prefix", "")]),
-        (Get("zz"), None, 0, [("key", "zz")]),
-        (Items("zz"), (), 11, [("prefix", "")]),
-        (GetNode("zz"), None, 0, [("node", "zz")]),
-        (GetSession("zz"), None, 0, [("session", "zz")]),
-        (Sessions("n2"), (), 0, [("sessions", "n2")]),
-        (Checks(Status.WARNING), (), 0, [("checks", "warning")]),
-        (Coordinates("n2"), (Coordinate("n2", (1.0,)),), 7, [("coordinates", "")]),
+        (Services(), {"db": (), "web": ("v1", "v2")}, 6, [("services", "definitions", "")]),
+        (
+            Services(node_meta=EAST),
+            {"web": ("v1",)},
+            6,
+            [("services", "definitions", ""), ("services", "nodes", "")],
+        ),
+        (Keys("a/"), ("a/1/x", "a/1/y", "a/2"), 10, [("keys", "prefix", "a/")]),
+        (Keys("a/", separator="/"), ("a/1/", "a/2"), 10, [("keys", "prefix", "a/")]),
+        (Keys("", separator="/"), ("a/", "b"), 11, [("keys", "prefix", "")]),
+        (Get("zz"), None, 0, [("keys", "key", "zz")]),
+        (Items("zz"), (), 11, [("keys", "", "")]),
+        (GetNode("zz"), None, 0, [("services", "node", "zz")]),
+        (GetSession("zz"), None, 0, [("sessions", "key", "zz")]),
+        (Sessions("n2"), (), 0, [("sessions", "node", "n2")]),
+        (Checks(Status.WARNING), (), 0, [("services", "status", "warning")]),
+        (Coordinates("n2"), (Coordinate("n2", (1.0,)),), 7, [("coordinates", "key", "n2")]),
     ],
     ids=repr,
 )
@@ -86,7 +91,7 @@ def test_a_lookup_selects_instances(full: Registry, read: Lookup, expected: list
 def test_nodes_come_with_their_instances_or_without(full: Registry) -> None:
     """Without instances, changes of services do not affect the result."""
     found, index, topics = full.find(Nodes())
-    assert ([1, 2], 6, (("everything", ""),)) == (
+    assert ([1, 2], 6, (("services", "", ""),)) == (
         [len(one.instances) for one in found],
         index,
         topics,
@@ -94,7 +99,11 @@ def test_nodes_come_with_their_instances_or_without(full: Registry) -> None:
 
     found, index, topics = full.find(Nodes(instances=False, near="n2"))
     assert ["n2", "n1"] == [one.node.name for one in found]
-    assert ([0, 0], 3, (("nodes", ""),)) == ([len(one.instances) for one in found], index, topics)
+    assert ([0, 0], 3, (("services", "nodes", ""),)) == (
+        [len(one.instances) for one in found],
+        index,
+        topics,
+    )
 
 
 def test_checks_come_with_where_they_belong(full: Registry) -> None:

@@ -8,7 +8,6 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from catalog.errors import ProtocolError
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import (
@@ -157,7 +156,7 @@ commands: st.SearchStrategy[Command] = st.one_of(
     st.builds(Batch, st.lists(operations, min_size=1, max_size=4)),
     st.builds(Transaction, st.lists(steps, min_size=1, max_size=4)),
 )
-payloads = st.one_of(commands.map(encode), commands.map(encode), st.binary(max_size=6))
+payloads = commands.map(encode)
 pauses = st.sampled_from((0, 0, 1, 500, 1000, 60_000, 15 * 60_000))
 """Milliseconds of cluster time between two entries."""
 
@@ -387,15 +386,6 @@ def said(states: tuple[CheckState, ...]) -> dict[str, tuple[Status, str]]:
     return {state.id: (state.status, state.output) for state in states}
 
 
-def decode_or_none(payload: bytes) -> Command | None:
-    """Decode as the registry does; noise is None."""
-    try:
-        command = decode(payload)
-    except ProtocolError:
-        return None
-    return command if isinstance(command, Command) else None
-
-
 class RegistryMachine(RuleBasedStateMachine):
     """Three replicas of one log, a model, and a subscriber for each service and prefix."""
 
@@ -432,7 +422,7 @@ class RegistryMachine(RuleBasedStateMachine):
             before, swept = self.observe()
             self.replicas[2].drain()
             single += self.replicas[2].apply(entry)
-            command = decode_or_none(entry.payloads[0])
+            command = decode(entry.payloads[0])
             self.check_model(index, entry.stamps[0], command, single[-1].ok)
             self.check_indexes(
                 index, before, swept, exact=not isinstance(command, Batch | Transaction)
@@ -449,11 +439,9 @@ class RegistryMachine(RuleBasedStateMachine):
             found.append((value.instances if isinstance(read, Lookup) else value, index, topics))
         return found, registry[KEY_TABLE].swept_index
 
-    def check_model(self, index: int, stamp: int, command: Command | None, ok: bool) -> None:
+    def check_model(self, index: int, stamp: int, command: Command, ok: bool) -> None:
         """Do the same to the model, and compare the answer."""
         match command:
-            case None:
-                assert not ok
             case Batch(parts):
                 done = [self.model.do(one, index, stamp) for one in parts]
                 assert ok == all(done)
@@ -470,10 +458,10 @@ class RegistryMachine(RuleBasedStateMachine):
         A command with several steps may change a value and change it back, which counts as a
         change. `exact` allows for that.
         """
-        topics = self.replicas[2].drain().topics
+        topics = self.replicas[2].drain()
         touched = set(topics) | {
-            ("prefix", prefix)
-            for kind, key in topics
+            (table, "prefix", prefix)
+            for table, kind, key in topics
             if kind == "key"
             for prefix in PREFIXES
             if key.startswith(prefix)
@@ -495,7 +483,6 @@ class RegistryMachine(RuleBasedStateMachine):
     def restore(self, source: int, to: int) -> None:
         """Restore a replica from the snapshot of another, or of itself."""
         self.replicas[to].restore(self.replicas[source].to_bytes())
-        assert self.replicas[to].drain().everything
 
     @rule(name=st.sampled_from(NAMES), source=st.integers(0, 2))
     def subscribe(self, name: str, source: int) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from random import Random
 from typing import Any
 
 import attrs
 import pytest
-from catalog.state.tables import Tables
 
 from catalog.errors import ProtocolError
 from catalog.features.coordinates import values as coordinates
@@ -21,7 +21,7 @@ from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService, SetCheck
 from catalog.features.services.values import Node, Service
 from catalog.features.sessions import values as sessions
-from catalog.store.command import Command, Refusal
+from catalog.store.command import Refusal
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
 from tests.catalog.stores import OPERATIONS, Registry
@@ -39,7 +39,16 @@ def refuse_everything(monkeypatch):
     """Make all validators of all values refuse everything."""
 
     def refuse_everything() -> None:
-        for module in (checks, commands, coordinates, keys, services, sessions, prepared_queries):
+        command_modules = dict.fromkeys(sys.modules[kind.__module__] for kind in OPERATIONS)
+        for module in (
+            checks,
+            coordinates,
+            keys,
+            services,
+            sessions,
+            prepared_queries,
+            *command_modules,
+        ):
             for kind in vars(module).values():
                 if isinstance(kind, type) and attrs.has(kind):
                     names = kind.__init__.__globals__
@@ -93,14 +102,14 @@ def test_a_fault_in_a_command_changes_nothing_and_stops_no_server(registry, writ
     """The entry is refused, what it had done is undone, and the next one is applied."""
     write(registry, NODE)
     before = registry.to_bytes()
-    operate = Tables.operate
+    apply = PutKey.apply
 
-    def faulty(tables: Tables, operation: Command, *rest: Any) -> Any:
-        operate(tables, operation, *rest)  # type: ignore[arg-type]
-        raise KeyError(operation)
+    def faulty(command: PutKey, db: Registry) -> Any:
+        apply(command, db)
+        raise KeyError(command)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Tables, "operate", faulty)
+        patch.setattr(PutKey, "apply", faulty)
         (answer,) = write(registry, PutKey("k", b"v"))
     assert Refusal.FAILED == answer.refusal
     assert registry.get("k") is None

@@ -1,0 +1,220 @@
+"""Tests of rolling upgrades and rollbacks between two versions of a feature."""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import cbor2
+import pytest
+import trio
+from attrs import evolve, frozen
+
+from catalog import (
+    AgentFailed,
+    Batch,
+    Command,
+    Feature,
+    ProtocolError,
+    Query,
+    Refusal,
+    Refused,
+    StartError,
+    Store,
+    Table,
+    Write,
+)
+from catalog.rpc.codec import Encoded
+from catalog.store.versions import RaiseVersions
+from catalog.testing import Cluster, open_cluster
+from quorum import MachineTooOld
+from tests.catalog.stores import write
+
+
+@frozen
+class Counter:
+    name: str
+    value: int = 0
+
+
+COUNTERS = Table("counters", Counter, "name")
+RESETS = Table("resets", Counter, "name")
+MIRROR = Table("mirror", Counter, "name")
+
+
+@frozen
+class Add(Command[int]):
+    """As the first release has it."""
+
+    amount: int
+
+    def apply(self, db: Store) -> int:
+        old = db[COUNTERS].get("c") or Counter("c")
+        return db[COUNTERS].put(Counter("c", old.value + self.amount)).value
+
+
+@frozen
+class AddUpToTen(Add):
+    """The second release changes what the same entry does."""
+
+    KIND: ClassVar[str] = "add"
+
+    def apply(self, db: Store) -> int:
+        value = super().apply(db)
+        if db.version("counters") >= 2 and value > 10:
+            return db[COUNTERS].put(Counter("c", 10)).value
+        return value
+
+
+@frozen
+class Reset(Command[None]):
+    """The second release adds a command with a table."""
+
+    since: ClassVar[int] = 2
+
+    def apply(self, db: Store) -> None:
+        db[RESETS].put(db[COUNTERS].delete("c") or Counter("c"))
+
+
+@frozen
+class Value(Query[int]):
+    def run(self, db: Store) -> int:
+        return (db[COUNTERS].get("c") or Counter("c")).value
+
+
+@MIRROR.on_change_of(COUNTERS)
+def _mirror(db: Store, _old: Counter | None, new: Counter | None) -> None:
+    db[MIRROR].put(new or Counter("c"))
+
+
+FIRST = Feature("counters", [COUNTERS], [Add], [Value])
+SECOND = Feature("counters", [COUNTERS, RESETS], [AddUpToTen, Reset], [Value], version=2)
+ADDED = Feature("mirror", [MIRROR])
+
+
+async def restart(cluster: Cluster, name: str, *features: Feature) -> None:
+    """Restart a server with other code, and give the leader time to notice."""
+    await cluster.crash(name)
+    await cluster.start(name, *features)
+    await trio.sleep(15)
+    await cluster.settle()
+
+
+def versions(cluster: Cluster, feature: str = "counters") -> set[int]:
+    """Return the versions that are in force at the servers."""
+    return {server.db.version(feature) for server in cluster.servers}
+
+
+async def test_a_rolling_upgrade_takes_effect_with_the_last_server(autojump_clock):
+    """Until then the new command is refused, and new servers behave like the old ones."""
+    async with open_cluster(FIRST) as cluster:
+        client = cluster.nodes["c1"]
+        for name in ("s1", "s2"):
+            await restart(cluster, name, SECOND)
+            await client.do(Add(8))
+        await cluster.crash("s3")  # so that a server of the new release leads
+        await cluster.leader()
+        await trio.sleep(15)
+        for command in (Reset(), Batch([Add(1), Reset()])):
+            with pytest.raises(Refused, match="version 2 of feature 'counters'") as refused:
+                await client.do(command)
+            assert Refusal.TOO_NEW == refused.value.applied.refusal
+        assert ({1}, 16) == (versions(cluster), await client.read(Value()))
+
+        await restart(cluster, "s3", SECOND)
+        assert {2} == versions(cluster)
+        assert 10 == await client.do(Add(1))
+        await client.do(Reset())
+        assert 0 == await client.read(Value())
+        await cluster.settle()
+
+
+async def test_a_rollback_is_possible_until_the_version_is_raised(autojump_clock):
+    """The old release reads the log and the snapshots that the new one wrote."""
+    async with open_cluster(FIRST) as cluster:
+        client = cluster.nodes["c1"]
+        for name in ("s1", "s2"):
+            await restart(cluster, name, SECOND)
+        await restart(cluster, "s3", evolve(SECOND, version=1))  # holds the version back
+        for _ in range(cluster.nodes["s1"].config.raft.snapshot_entries * 2):
+            total = await client.do(Add(1))
+        assert all(server.raft.statistics().snapshot_index for server in cluster.servers)
+
+        for name in ("s1", "s2", "s3"):
+            await restart(cluster, name, FIRST)
+        assert ({1}, total + 1) == (versions(cluster), await client.do(Add(1)))
+
+
+async def test_a_server_that_is_rolled_back_too_late_stops(autojump_clock):
+    """It names the version that it lacks."""
+
+    async def roll_back() -> None:
+        async with open_cluster(SECOND) as cluster:
+            await cluster.nodes["c1"].do(Reset())  # a new cluster begins at the latest version
+            await restart(cluster, "s1", FIRST)
+
+    with pytest.raises((AgentFailed, StartError), match="version 2 of feature 'counters'"):
+        await roll_back()
+
+
+async def test_a_new_feature_waits_for_all_servers(autojump_clock):
+    """Its triggers do not run before, or the replicas would differ."""
+    async with open_cluster(FIRST) as cluster:
+        client = cluster.nodes["c1"]
+        for name in ("s1", "s2", "s3"):
+            await client.do(Add(1))
+            assert {0} == versions(cluster, "mirror")
+            await restart(cluster, name, FIRST, ADDED)
+        assert [()] * 3 == [server.db[MIRROR].all() for server in cluster.servers]
+
+        await client.do(Add(1))
+        await cluster.settle()
+        assert [Counter("c", 4)] * 3 == [server.db[MIRROR].get("c") for server in cluster.servers]
+
+
+@pytest.mark.parametrize("sender", ["leader", "c1"])
+@pytest.mark.parametrize(
+    "request_",
+    [
+        Write(Reset()),
+        Write(Add("eight")),
+        Write(Encoded(b"noise")),
+        Write(RaiseVersions({"counters": 9})),
+        Write(Batch([Add(1), RaiseVersions({"counters": 9})])),
+    ],
+    ids=["unknown", "wrong type", "noise", "internal", "internal in a batch"],
+)
+async def test_an_entry_that_would_stop_the_servers_is_never_appended(
+    autojump_clock, sender, request_
+):
+    """This holds for the leader's own process too, whose requests are not decoded on the way."""
+    async with open_cluster(FIRST) as cluster:
+        node = cluster.nodes.get(sender) or await cluster.leader()
+        with pytest.raises(ProtocolError):
+            await node.ask(request_)
+
+        assert 1 == await node.do(Add(1))
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [Reset(), Batch([Add(1), Reset()]), cbor2.dumps({"type": "add", "amount": 1, "limit": 9})],
+    ids=["command", "part of a batch", "field"],
+)
+def test_a_server_stops_at_an_entry_that_it_does_not_know(entry):
+    """If it skipped the entry, it would differ from the other servers for good."""
+    store = Store([FIRST])
+    with pytest.raises(MachineTooOld, match=r"log entry 2 .* nothing was skipped"):
+        write(store, Add(1), entry, Add(1))
+
+    assert (1, 1) == (store.applied, store.find(Value())[0])
+
+
+def test_a_version_is_never_lowered_and_is_part_of_the_snapshot():
+    """A server without it cannot restore that snapshot."""
+    store, copy = Store([SECOND]), Store([SECOND])
+    write(store, RaiseVersions({"counters": 2}), RaiseVersions({"counters": 1}))
+    copy.restore(b"".join(store.snapshot()))
+
+    assert 2 == copy.version("counters")
+    with pytest.raises(ProtocolError, match="version 2 of feature 'counters'"):
+        Store([FIRST]).restore(b"".join(store.snapshot()))
