@@ -353,6 +353,16 @@ class Store:
         self._undo_log.clear()
         self._install(Image(Summary(self.applied, self.clock, self.recorded_versions), contents))
 
+    def after_recovery(self, index: int, stamp: int) -> None:
+        """See `quorum.NoticesRecovery`. All rows count as changed, so subscribers start again."""
+        self.applied, self.clock = index, max(self.clock, stamp)
+        summary = Summary(self.applied, self.clock, self.recorded_versions)
+        self._writable = True
+        try:
+            self.replace_all(Image(summary, self._contents))
+        finally:
+            self._writable = False
+
     def _install(self, image: Image) -> None:
         self.applied, self.clock = image.summary.applied, image.summary.clock
         self._set_contents(image.contents)

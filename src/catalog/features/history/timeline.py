@@ -223,7 +223,7 @@ class Timeline(Content[HistoryEvent]):
             self.acquired[key] = self.events[HistoryKind.LOCK][-1]
 
     def state_replaced(self) -> None:
-        """Record that an operator restored a snapshot."""
+        """Record that an operator restored a snapshot, or recovered the servers."""
         self.acquired.clear()
         self.agents.clear()
         self._add(HistoryKind.RAFT, "the catalog was replaced", "an operator restored a snapshot")
