@@ -21,7 +21,7 @@ def output(tmp_path_factory):
     One seed is enough for the passing files.
     """
     said = ""
-    for wanted, seed in (("test", {"SIMULATE_SEED": "1"}), ("fails", {})):
+    for wanted, seed in (("test", {"SIMULATE_SEED": "2"}), ("fails", {})):
         directory = tmp_path_factory.mktemp(wanted)
         for fate, name, code in re.findall(BLOCK, TEXT, re.DOTALL):
             if fate == wanted:

@@ -33,7 +33,7 @@ def _name(command: bytes) -> str:
     """Return the name of a replicated object's command, or else its bytes."""
     command = without_envelope(command)
     match _plain(command):
-        case [str(name), _]:
+        case [str(name), _, *_]:
             return f"`{name}`"
     return repr(command[:100])
 
