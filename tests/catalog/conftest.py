@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import socket
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
@@ -10,6 +11,7 @@ from typing import Any
 
 import pytest
 import trio
+import trustme
 from attrs import define, field
 
 import rumor
@@ -111,3 +113,21 @@ def registry() -> Registry:
 def write() -> Callable[..., list[Applied]]:
     """A function that applies commands to a store."""
     return stores.write
+
+
+@pytest.fixture
+def issue(tmp_path: Path) -> Callable[..., dict[str, Any]]:
+    """Give out certificates, as the settings of an agent."""
+    authorities = {"ours": trustme.CA(), "theirs": trustme.CA()}
+
+    def issue(*names: str, authority: str = "ours") -> dict[str, Any]:
+        directory = tmp_path / f"{authority}-{'-'.join(names)}"
+        directory.mkdir(exist_ok=True)
+        issued = authorities[authority].issue_cert(*names)
+        files = {name: directory / f"{name}.pem" for name in ("tls_ca", "tls_cert", "tls_key")}
+        authorities[authority].cert_pem.write_to_path(files["tls_ca"])
+        issued.private_key_pem.write_to_path(files["tls_key"])
+        files["tls_cert"].write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
+        return {**files, "encrypt": base64.b64encode(bytes(range(32))).decode()}
+
+    return issue

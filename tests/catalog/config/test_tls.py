@@ -4,14 +4,10 @@ from __future__ import annotations
 
 import base64
 import logging
-from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
-from typing import Any
 
 import pytest
 import trio
-import trustme
 
 import quorum
 import rumor
@@ -31,24 +27,6 @@ from quorumkit.certificates import certificate_names
 RULES = AutopilotConfig(interval=0.1, stable_seconds=0.3, contact_seconds_max=2.0)
 ENCRYPT = base64.b64encode(bytes(range(32))).decode()
 ROLE, CLIENT, USER = "server.dc1.catalog", "client.dc1.catalog", "user.dc1.catalog"
-
-
-@pytest.fixture
-def issue(tmp_path: Path) -> Callable[..., dict[str, Any]]:
-    """Give out certificates, as the settings of an agent."""
-    authorities = {"ours": trustme.CA(), "theirs": trustme.CA()}
-
-    def issue(*names: str, authority: str = "ours") -> dict[str, Any]:
-        directory = tmp_path / f"{authority}-{'-'.join(names)}"
-        directory.mkdir(exist_ok=True)
-        issued = authorities[authority].issue_cert(*names)
-        files = {name: directory / f"{name}.pem" for name in ("tls_ca", "tls_cert", "tls_key")}
-        authorities[authority].cert_pem.write_to_path(files["tls_ca"])
-        issued.private_key_pem.write_to_path(files["tls_key"])
-        files["tls_cert"].write_bytes(b"".join(blob.bytes() for blob in issued.cert_chain_pems))
-        return {**files, "encrypt": ENCRYPT}
-
-    return issue
 
 
 @pytest.fixture

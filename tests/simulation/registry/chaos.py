@@ -177,6 +177,14 @@ class Trial:
 
     def play(self, seconds: float) -> None:
         """Run all phases."""
+        self.run_faults(seconds)
+        self.world.run(CALM_SECONDS)
+        written = self.begin_writes()
+        self.world.run(PROGRESS_SECONDS)
+        self.check(written)
+
+    def run_faults(self, seconds: float) -> None:
+        """Start the agents, inject faults for some time, and then repair everything."""
         world = self.world
         self.begin()
         world.run(5.0)
@@ -188,10 +196,6 @@ class Trial:
         self.heal()
         world.run(25.0)  # agents that are leaving or starting finish that
         self.wake()
-        world.run(CALM_SECONDS)
-        written = self.begin_writes()
-        world.run(PROGRESS_SECONDS)
-        self.check(written)
 
     def begin(self) -> None:
         """Start all agents at nearly the same time."""

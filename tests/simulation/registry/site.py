@@ -181,6 +181,7 @@ class Site:
     network: Network
     config: AgentConfig
     watch: Watcher
+    features: Sequence[Feature] = STANDARD
     process: Process | None = None
     agent: Agent | None = None
     receiver: Receiver | None = None
@@ -228,7 +229,7 @@ class Site:
         async with (
             compose(
                 self.config,
-                STANDARD,
+                self.features,
                 Sockets(self, address_of(self.name)),
                 SimulatedDataDirectory(None, self.lan.bootstrap_state(self.name), self.disk),
                 wan=wan,

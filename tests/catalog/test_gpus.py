@@ -1,0 +1,71 @@
+"""`examples/gpus.py` works on sockets with TLS, access control and two data centres at once."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from uuid import uuid4
+
+import pytest
+import trio
+
+import rumor
+from catalog import (
+    AccessConfig,
+    AgentConfig,
+    PermissionDenied,
+    Trust,
+    Unavailable,
+    connect_node,
+    open_node,
+)
+from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
+from catalog.wan.requests import Datacenters
+from examples.gpus import GPUS, Claim, Offer, Worker, Workers
+
+ACCESS = AccessConfig(
+    enabled=True, default_policy="deny", initial_management="root", primary_datacenter="dc1"
+)
+
+
+async def test_a_user_with_a_token_claims_a_worker_in_another_data_centre(issue, eventually):
+    """The request passes a client agent and both servers; the tokens are in the first centre."""
+    async with AsyncExitStack() as stack:
+
+        async def start(name, datacenter, **settings):
+            role = f"{'server' if settings.get('server') else 'client'}.{datacenter}.catalog"
+            settings |= {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **issue(name, role)}
+            config = AgentConfig(name, datacenter=datacenter, acl=ACCESS, **settings)
+            return await stack.enter_async_context(open_node(config, ACL, GPUS))
+
+        async def has_both() -> bool:
+            return all([len(await one.ask(Datacenters())) == 2 for one in (first, second)])
+
+        server = {"server": True, "bootstrap_expect": 1, "bind_wan": "127.0.0.1:0"}
+        server["gossip_wan"] = rumor.Config.local()
+        first = await start("s1", "dc1", **server)
+        second = await start("s2", "dc2", retry_join_wan=[first.address_wan], **server)
+        agent = await start("c1", "dc1", join=[first.address])
+        await eventually(has_both)
+        policy = Policy(str(uuid4()), "gpus", '{"feature": {"gpus": {"policy": "write"}}}')
+        for command in (SetPolicy(policy), SetToken(Token(str(uuid4()), "ml", policies=["gpus"]))):
+            assert (await first.ask(ChangeAccess(command, acl_token="root"))).ok
+        files = issue("user.dc1.catalog")
+        trust = Trust(files["tls_ca"], files["tls_cert"], files["tls_key"])
+        user = await stack.enter_async_context(connect_node(agent.address, trust=trust))
+        here, there = user.with_token("ml"), user.with_token("ml").at("dc2")
+
+        await second.with_token("ml").do(Offer(Worker("s2", "h100")))
+        free = there.watch(Workers(free="h100"))
+        assert await anext(free) == (Worker("s2", "h100"),)
+        assert await there.do(Claim("h100", "training")) == Worker("s2", "h100", "training")
+
+        with trio.fail_after(40):
+            assert await anext(free) == ()
+        assert await here.read(Workers()) == ()
+        for anonymous in (user, user.at("dc2")):
+            with pytest.raises(PermissionDenied, match="'feature:read' on \"gpus\""):
+                await anonymous.read(Workers())
+            with pytest.raises(PermissionDenied, match="'feature:write' on \"gpus\""):
+                await anonymous.do(Claim("h100", "mining"))
+        with pytest.raises(Unavailable, match="requires TLS"):
+            await stack.enter_async_context(connect_node(agent.address))
