@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from catalog import Command, Guard
+from catalog.features.acl.authorizer import CheckedCaller
 from catalog.features.acl.permissions import Permissions
+from catalog.features.acl.tables import TOKEN_TABLE
 from catalog.features.kv.values import KeyValue
 from catalog.rpc import serving
 from catalog.watch.requests import WatchBatch
@@ -43,3 +46,43 @@ def subscription_not_checked(patch):
 def certificate_role_ignored(patch):
     """Any certificate of the authority opens the agent's port."""
     patch.setattr(serving, "check_role", lambda *_: None)
+
+
+CUSTOM = "tests/catalog/features/acl/test_custom_features.py::test_"
+
+
+@broken(Named(f"{CUSTOM}what_declares_nothing_needs_the_permission_of_its_feature[c1]"))
+def commands_open_by_default(patch):
+    """A command that declares no permission needs none."""
+    patch.setattr(Command, "needs", lambda *_: ())
+
+
+@broken(Named(f"{CUSTOM}a_query_sees_only_visible_rows"))
+def rows_not_hidden(patch):
+    """A query reads the rows that its sender may not see."""
+    patch.setattr(CheckedCaller, "may_see", lambda *_: True)
+
+
+@broken(Named(f"{CUSTOM}a_waiting_query_is_filtered_by_the_later_permissions"))
+def filtered_by_earlier_permissions(patch):
+    """A query that has waited returns what its sender could read before the wait."""
+    never = property(lambda _self: False, lambda _self, _value: None)
+    patch.setattr(CheckedCaller, "asked", never, raising=False)
+
+
+@broken(Named(f"{CUSTOM}a_node_without_the_feature_refuses_to_start"))
+def started_without_a_guard(patch):
+    """A node with access control in its settings runs, and checks nothing."""
+    for module in ("node", "server"):
+        patch.setattr(f"catalog.{module}.guard_of", lambda *_, **__: Guard())
+
+
+@broken(
+    Named(
+        "tests/catalog/features/acl/test_feeds.py"
+        "::test_the_permission_for_all_features_opens_no_standard_table"
+    )
+)
+def tokens_open_to_subscribers(patch):
+    """The table of tokens needs only the permission of a feature."""
+    patch.setattr(TOKEN_TABLE, "watch_needs", None)

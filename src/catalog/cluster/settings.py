@@ -13,7 +13,7 @@ from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.limits import (
     check_index,
 )
-from catalog.rpc.needs import WRITE, Need
+from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import answers
 from catalog.store.command import Command, check_cas
 from catalog.store.table import Table
@@ -22,7 +22,12 @@ if TYPE_CHECKING:
     from catalog.store.replica import Replica
     from catalog.store.store import Store
 
-AUTOPILOT_TABLE: Final = Table("autopilot", AutopilotConfigInForce, key="")
+AUTOPILOT_TABLE: Final = Table(
+    "autopilot",
+    AutopilotConfigInForce,
+    key="",
+    watch_needs=lambda _index, _value: [Need("operator", READ)],
+)
 """It has one row once an operator has changed the configuration."""
 
 

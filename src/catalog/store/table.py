@@ -235,7 +235,7 @@ class Table(BaseTable[Row, Rows[Row]]):
         visible: returns the permission that a reader of a row needs. Queries and subscriptions
             leave out the other rows; commands see all of them.
         watch_needs: takes an index and a value, and returns the permissions for a subscription to
-            these rows. By default it needs read access to the feature, unless there is `visible`.
+            these rows. By default it needs read access to the feature.
 
     """
 

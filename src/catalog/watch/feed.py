@@ -118,8 +118,6 @@ class Feed:
         table = self.table
         if table.watch_needs is not None:
             return table.watch_needs(*self.topic[1:])
-        if table.visible is not None:
-            return ()
         return (Need("feature", READ, self.db.feature_of(table)),)
 
     def visible(self, delta: Delta, caller: Caller) -> Delta:

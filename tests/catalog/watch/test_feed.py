@@ -48,6 +48,7 @@ BOOKS = Table(
     "title",
     {"shelf": lambda book: [book.shelf]},
     visible=lambda book: Need("library", READ, book.owner),
+    watch_needs=lambda _index, _value: (),
 )
 NOTES = Table("notes", Book, "title")
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias, TypeVar
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Command, Refusal, Refuse, Table, check_cas
+from catalog import WRITE, Command, Need, Refusal, Refuse, Table, check_cas
 from catalog.features.acl.values import (
     ANONYMOUS,
     BUILT_IN,
@@ -49,10 +49,21 @@ class LastBootstrap:
     modify_index: int = 0
 
 
-POLICY_TABLE: Final = Table("acl-policies", Policy, "id")
-ROLE_TABLE: Final = Table("acl-roles", Role, "id")
-TOKEN_TABLE: Final = Table("acl-tokens", Token, "accessor", {"secret": lambda one: [one.secret]})
-BOOTSTRAP_TABLE: Final = Table("acl-bootstrap", LastBootstrap, key="")
+def _to_subscribe(_index: str, _value: str) -> Iterable[Need]:
+    """Return the need for a subscription, which `default_policy` never grants."""
+    return (Need("acl", WRITE),)
+
+
+POLICY_TABLE: Final = Table("acl-policies", Policy, "id", watch_needs=_to_subscribe)
+ROLE_TABLE: Final = Table("acl-roles", Role, "id", watch_needs=_to_subscribe)
+TOKEN_TABLE: Final = Table(
+    "acl-tokens",
+    Token,
+    "accessor",
+    {"secret": lambda one: [one.secret]},
+    watch_needs=_to_subscribe,
+)
+BOOTSTRAP_TABLE: Final = Table("acl-bootstrap", LastBootstrap, key="", watch_needs=_to_subscribe)
 ACCESS_TABLES: Final = (POLICY_TABLE, ROLE_TABLE, TOKEN_TABLE, BOOTSTRAP_TABLE)
 
 

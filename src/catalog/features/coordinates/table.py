@@ -26,7 +26,12 @@ COORDINATES_MAX = 128
 """The number of coordinates in a command."""
 
 
-COORDINATE_TABLE: Final = Table("coordinates", Coordinate, "node")
+COORDINATE_TABLE: Final = Table(
+    "coordinates",
+    Coordinate,
+    "node",
+    watch_needs=lambda _index, _value: (),  # each coordinate hides itself
+)
 
 
 @COORDINATE_TABLE.on_change_of(SERVICE_TABLE)

@@ -41,6 +41,7 @@ QUERY_TABLE: Final = Table(
         "name": lambda query: [query.name] if query.name else [],
         "session": lambda query: [query.session] if query.session else [],
     },
+    watch_needs=lambda _index, _value: [Need("acl", READ)],  # knowing an ID is a permission
 )
 
 

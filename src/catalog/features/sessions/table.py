@@ -51,6 +51,7 @@ SESSION_TABLE: Final = Table(
         "node": lambda session: [session.node],
         "check": lambda session: [_check_key(session.node, one) for one in session.checks],
     },
+    watch_needs=lambda _index, _value: (),  # each session hides itself
 )
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import partial
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -34,6 +35,7 @@ from catalog import (
     request,
 )
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
+from catalog.features.services.queries import Nodes
 from catalog.testing import open_cluster
 
 ROOT = "root"
@@ -193,6 +195,53 @@ async def test_a_query_sees_only_visible_rows(autojump_clock):
 
         assert (reply.value, reply.filtered) == (("a",), True)
         assert not await reader.read(Exists("b"))
+
+
+async def test_a_subscription_needs_the_feature_and_gets_only_visible_rows(autojump_clock):
+    """The rule for single rows does not replace the permission of the feature."""
+    async with protected() as cluster:
+        node = cluster.nodes["c1"]
+        root = node.with_token(ROOT)
+        for note in (Note("a", "red"), Note("b", "blue")):
+            await root.do(Add(note))
+        with pytest.raises(PermissionDenied):
+            await anext(aiter((await grant(node, {"notes/red": "read"})).subscribe(NOTES)))
+        reader = await grant(node, {"notes": "read", "notes/blue": "deny"})
+
+        async with reader.subscribe(NOTES) as notes:
+            assert await anext(notes) == (Note("a", "red"),)
+            for note in (Note("c", "blue"), Note("d", "red")):
+                await root.do(Add(note))
+            assert (await anext(notes)).row == Note("d", "red")
+
+
+def test_a_query_does_not_inherit_the_openness_of_another():
+    """Anybody may send `Nodes`, because its result is filtered; a subclass returns other things."""
+
+    @frozen
+    class Derived(Nodes):
+        def run(self, db: Store):
+            return db[NOTES].all()
+
+    server = SimpleNamespace(db=None)
+
+    assert [needs for _, needs in Nodes().parts(server)] == [()]
+    assert [needs for _, needs in Derived().parts(server)] == [(Need("feature", READ),)]
+
+
+async def test_report_only_mode_never_masks_a_permission_for_tokens(autojump_clock):
+    """The first missing permission is only reported, and the second one is still enforced."""
+
+    @frozen
+    class Reveal(Query[None]):
+        def needs(self, _db: Store) -> Iterable[Need]:
+            return Need("feature", READ), Need("acl", WRITE)
+
+    settings = partial(evolve, acl=evolve(DENY, report_only=True))
+    feature = Feature("secrets", queries=[Reveal])
+    async with open_cluster(ACL, feature, servers=1, configure=settings) as cluster:
+        with pytest.raises(PermissionDenied, match="acl:write"):
+            await cluster.nodes["c1"].read(Reveal())
 
 
 async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clock):
