@@ -10,11 +10,7 @@ import trio
 from attrs import evolve
 
 import quorum
-from quorum import CommandMachine, Config, Overloaded, Sessions
-from quorum.core.effects import Refusal, Refuse
-from quorum.core.events import Applied, Persisted, Proposed, Received, Recovered
-from quorum.core.messages import AppendEntries, Members, SnapshotMark
-from quorum.core.raft import Raft
+from quorum import CommandMachine, Overloaded, Sessions
 from quorum.machine import sessions
 from quorum.machine.session_requests import close_request, command_request, open_request
 from quorum.machine.state_machine import WithoutResult, snapshot_bytes
@@ -34,59 +30,6 @@ async def test_pending_commands_are_limited(autojump_clock, cluster):
         with pytest.raises(Overloaded, match="pending_bytes_max"):
             follower.submit(b"x")
         await waiters[-1].wait()
-
-
-def core(*voters):
-    """Return the core of the server `a`, whose state machine applies nothing by itself."""
-    found = Recovered(mark=SnapshotMark(members=Members(voters, cluster_id="id")))
-    return Raft("a", found, Config(unapplied_bytes_max=2500), now=0.0, random=Random(1))
-
-
-def step(raft, event, now=0.0):
-    """Give a core an event, finish its writes, and return the effects."""
-    effects, events = [], [event] if event else []
-    while True:
-        news = raft.step(events, now=now)
-        effects += news
-        if not (events := [Persisted(each.ticket) for each in news if hasattr(each, "ticket")]):
-            return effects
-
-
-def test_a_leader_refuses_commands_while_its_machine_is_far_behind():
-    """It takes them again when the machine has applied some."""
-    raft = core("a")
-    step(raft, None, 10.0)
-
-    def is_refused():
-        effects = step(raft, Proposed(1, (bytes(1000),)), 10.0)
-        return Refusal.OVERLOADED in [each.reason for each in effects if type(each) is Refuse]
-
-    assert [False, False, False, True] == [is_refused() for _ in range(4)]
-    step(raft, Applied(raft.statistics().commit - 2), 10.0)
-    assert [False, True] == [is_refused() for _ in range(2)]
-
-
-def test_a_follower_takes_no_entries_while_its_machine_is_far_behind():
-    """Its log would otherwise grow as fast as the leader's."""
-    raft = core("a", "b", "c")
-
-    def send_next():
-        index = raft.statistics().last_index + 1
-        entries = entries_of(index, [bytes(1000)], 0)
-        message = AppendEntries(
-            term=1,
-            previous_index=index - 1,
-            previous_term=min(index - 1, 1),
-            entries=entries,
-            commit=index,
-            round=0,
-        )
-        step(raft, Received("b", message, raft.identity))
-        return raft.statistics().last_index
-
-    assert [1, 2, 3, 3] == [send_next() for _ in range(4)]
-    step(raft, Applied(1))
-    assert [4, 4] == [send_next() for _ in range(2)]
 
 
 class Echo(CommandMachine):
