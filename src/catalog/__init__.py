@@ -10,6 +10,9 @@
 
 `connect("host:port")` gives the same methods on an agent in another process, and
 `aio.connect`, `blocking.connect` to code that does not use trio.
+
+The standard registry is a list of features on a kernel that knows no services. `open_node(config,
+*features)` runs that kernel with tables, commands and queries of your own; see docs/extending.md.
 """
 
 from quorumkit.lazy import lazy_names

@@ -242,6 +242,6 @@ class Agent(Catalog):
 
 connect_node = opener(remote.connect_node, Registry, ended)
 open_node = opener(opening.open_node, RunningNode, ended)
-connect = opener(standard.connect, Catalog, ended)
+connect = opener(api.connect, Catalog, ended)
 open_catalog = opener(standard.open_catalog, Agent, ended)
 open_replica = opener(replicated.open_replica, quorum.aio.Replica, make_error)

@@ -11,11 +11,13 @@ it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 from uuid import uuid4
 
 from catalog.client import Scoped
+from catalog.config.tls import Trust
 from catalog.contexts import ContextManagers
 from catalog.errors import Refused
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
@@ -38,6 +40,7 @@ from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
+from catalog.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import Consistency
 from catalog.store.command import Applied, Command
 from catalog.store.query import WAIT_SECONDS_MAX
@@ -385,3 +388,24 @@ class ScopedCatalog(Scoped, Catalog):
 
 class Client(ScopedCatalog):
     """A connection to an agent in another process; made by `connect`."""
+
+
+@asynccontextmanager
+async def connect(
+    address: str,
+    *,
+    cluster: str | None = None,
+    hold: float = HOLD_SECONDS,
+    trust: Trust | None = None,
+    token: str = "",
+    wait: bool = False,
+) -> AsyncIterator[Client]:
+    """Talk to the agent at `address` (`host:port`) for as long as the block lasts.
+
+    This is `connect_node`, which describes the arguments and the errors, with the methods of
+    `Catalog`.
+    """
+    async with connect_node(
+        address, cluster=cluster, hold=hold, trust=trust, token=token, wait=wait
+    ) as registry:
+        yield Client(registry)

@@ -34,9 +34,9 @@ from catalog.features.services.values import Service
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.rpc.request import Consistency
 from catalog.store.content import PREFIX, BaseTable
-from catalog.watch.background import background_task
 from catalog.watch.subscriptions import Subscribing, TableSubscription
 from quorumkit.backoff import pauses
+from quorumkit.nursery import background_task
 
 log = logging.getLogger("catalog")
 

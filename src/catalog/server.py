@@ -14,7 +14,7 @@ import trio
 import quorum
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.bootstrap import BootstrapState
-from catalog.cluster.leader_task import check_leader, repeat_while_leading
+from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
 from catalog.cluster.membership import Membership
 from catalog.cluster.requests import Member
 from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
@@ -67,6 +67,7 @@ class RunningServer:
         config = node.config
         self.node = node
         self.raft = raft
+        self._started = trio.current_time()
         self.db = db
         """The tables of this replica. Only commands may change them."""
         self.replica = Replica(raft, db, state.digest, node.agents.common_features)
@@ -115,6 +116,11 @@ class RunningServer:
         """Return all members that gossip knows, also those that failed or left, sorted by name."""
         await trio.lowlevel.checkpoint()
         return tuple(one.to_member() for one in self.node.agents.known.values())
+
+    @property
+    def knows_all_members(self) -> bool:
+        """False in the server's first minute, in which `members` may lack some that are alive."""
+        return trio.current_time() - self._started >= GRACE_SECONDS
 
     async def barrier(self) -> None:
         """Wait until `db` has all writes that were acknowledged before this call."""

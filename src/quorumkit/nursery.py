@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 import trio
 
 from quorumkit.errors import first_error
 
-__all__ = ["background_tasks", "shielded_tasks"]
+__all__ = ["background_task", "background_tasks", "shielded_tasks"]
 
 
 @asynccontextmanager
@@ -60,3 +60,25 @@ async def shielded_tasks() -> AsyncIterator[trio.Nursery]:
             yield opened[0]
         finally:
             shield.cancel()
+
+
+@asynccontextmanager
+async def background_task(
+    nursery: trio.Nursery, task: Callable[[], Awaitable[None]]
+) -> AsyncIterator[None]:
+    """Run a task until the block ends; it is then cancelled.
+
+    The task runs in an existing nursery. So an exception of the block reaches its caller as it is,
+    and not in an exception group.
+    """
+    scope = trio.CancelScope()
+
+    async def run() -> None:
+        with scope:
+            await task()
+
+    nursery.start_soon(run)
+    try:
+        yield
+    finally:
+        scope.cancel()

@@ -9,6 +9,7 @@ import pytest
 
 import catalog
 import quorum
+import rumor
 
 
 def test_importing_the_package_loads_nothing_else():
@@ -32,9 +33,20 @@ def test_importing_a_module_loads_no_more_than_it_needs():
     assert {"quorum", "quorum.config", "quorum.errors"} == loaded
 
 
-@pytest.mark.parametrize("package", [catalog, quorum])
+@pytest.mark.parametrize("package", [catalog, quorum, rumor])
 def test_every_public_name_can_be_imported(package):
     """These are the names that type checkers see in `__init__.pyi`."""
     assert all(getattr(package, name) is not None for name in package.__all__)
     with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either
+
+
+def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
+    """Each command of the command line is such a client."""
+    program = "import sys, catalog; catalog.connect; print(*sys.modules)"
+    line = [sys.executable, "-c", program]
+
+    done = subprocess.run(line, capture_output=True, text=True, check=True)
+
+    heavy = ("quorum.trio", "rumor.trio", "catalog.node", "catalog.server")
+    assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]

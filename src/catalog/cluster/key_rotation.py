@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
 import rumor
-from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
+from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
 from catalog.errors import Unavailable
 
 CHANGES: Final = {
@@ -40,13 +39,3 @@ async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport
     return KeysReport(
         len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
     )
-
-
-def refuse_lockout(unreachable: Iterable[str]) -> None:
-    """Raise `Unavailable` if there are nodes that may come back, and would miss a change."""
-    if missing := sorted(unreachable):
-        raise Unavailable(
-            f"gossip does not reach {', '.join(missing)}: they would be locked out, so no "
-            f"key was changed. Wait until `catalog members` shows them alive, or use --force "
-            f"(HTTP: ?force) and set `encrypt` to the new key on those nodes"
-        )

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog.errors import Unavailable
 from catalog.limits import check_name
 from catalog.rpc.needs import FILTERED, OPEN, READ, WRITE, Caller, Need, need
 from catalog.rpc.request import Answerer, Request, request
@@ -224,3 +225,13 @@ class ChangeKeyring(Request[KeysReport]):
     def may_lock_out(self) -> bool:
         """True if the request is refused while gossip does not reach all nodes."""
         return not self.force and self.action not in (KeyAction.LIST, KeyAction.INSTALL)
+
+
+def refuse_lockout(unreachable: Iterable[str]) -> None:
+    """Raise `Unavailable` if there are nodes that may come back, and would miss a change."""
+    if missing := sorted(unreachable):
+        raise Unavailable(
+            f"gossip does not reach {', '.join(missing)}: they would be locked out, so no "
+            f"key was changed. Wait until `catalog members` shows them alive, or use --force "
+            f"(HTTP: ?force) and set `encrypt` to the new key on those nodes"
+        )

@@ -26,12 +26,12 @@ from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNee
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
-from catalog.watch.background import background_task
 from catalog.watch.feed import Delta
 from catalog.watch.local_copy import LocalCopy
 from catalog.watch.multiplexer import SIGN_OF_LIFE_SECONDS, Transport
 from catalog.watch.requests import Watch, WatchUpdate
 from quorumkit.backoff import pauses
+from quorumkit.nursery import background_task
 
 Row = TypeVar("Row")
 V = TypeVar("V")

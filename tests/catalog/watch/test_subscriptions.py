@@ -17,7 +17,7 @@ from catalog.features.kv.values import KeyChange, KeyValue
 from catalog.features.services.values import Change, Instance, Node, Service, View
 from catalog.store.changes import ChangeKind
 from catalog.watch import subscriptions
-from catalog.watch.background import background_task
+from quorumkit.nursery import background_task
 from catalog.watch.feed import Delta
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import Watch, WatchUpdate

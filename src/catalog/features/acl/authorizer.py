@@ -17,12 +17,26 @@ import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 from hmac import compare_digest
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
 
-from catalog import RunningNode, RunningServer
-from catalog.errors import PermissionDenied, TokenNotFound
+from catalog import (
+    CALLER_ADDRESS,
+    READ,
+    WRITE,
+    Access,
+    Answerer,
+    Caller,
+    Handler,
+    Need,
+    PermissionDenied,
+    Push,
+    Request,
+    Streaming,
+    TokenNotFound,
+    evolve_unchecked,
+)
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import Audit
 from catalog.features.acl.permissions import Permissions
@@ -31,13 +45,14 @@ from catalog.features.acl.resolver import NOT_FOUND, Holder, Resolver
 from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
-from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
-from catalog.unchecked import evolve_unchecked
+
+if TYPE_CHECKING:
+    from catalog import RunningNode, RunningServer
+
 
 log = logging.getLogger("catalog")
 
-Place: TypeAlias = RunningNode | RunningServer
+Place: TypeAlias = "RunningNode | RunningServer"
 """The node or the server that executes a request; see `Needs`."""
 
 REPORT_SECONDS: Final = 60.0

@@ -6,11 +6,22 @@ Without access control the handlers stay as they are, and requests cost nothing 
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
 
-from catalog import Guard, Handlers, RunningNode, RunningServer
+from catalog import (
+    OPEN,
+    Answerer,
+    Caller,
+    Consistency,
+    Guard,
+    Handler,
+    Handlers,
+    Request,
+    evolve_unchecked,
+    handlers_of,
+)
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
@@ -19,9 +30,9 @@ from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver, Resol
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.tables import SetToken
 from catalog.features.acl.values import Token
-from catalog.rpc.needs import OPEN, Caller
-from catalog.rpc.request import Answerer, Consistency, Handler, Request, handlers_of
-from catalog.unchecked import evolve_unchecked
+
+if TYPE_CHECKING:
+    from catalog import RunningNode, RunningServer
 
 
 class AccessControl(Guard):

@@ -5,10 +5,8 @@ from __future__ import annotations
 import logging
 from typing import TypeVar
 
-from catalog.client import Registry, Scoped
+from catalog import Registry, Request, Scoped, evolve_unchecked
 from catalog.features.acl.control import AccessControl
-from catalog.rpc.request import Request
-from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 

@@ -12,13 +12,22 @@ from typing import TYPE_CHECKING, Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Query
+from catalog import (
+    OPEN,
+    READ,
+    WRITE,
+    Access,
+    Answerer,
+    Applied,
+    Need,
+    Query,
+    Request,
+    need,
+    request,
+)
 from catalog.features.acl.tables import AccessCommand, AccessTables
 from catalog.features.acl.values import Policy, ResolvedToken, Role, Token
 from catalog.limits import check_name, check_optional_name, check_text
-from catalog.rpc.needs import OPEN, READ, WRITE, Access, Need, need
-from catalog.rpc.request import Answerer, Request, request
-from catalog.store.command import Applied
 
 if TYPE_CHECKING:
     from catalog import Store

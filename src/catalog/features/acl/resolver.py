@@ -12,20 +12,21 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from hmac import compare_digest
 from math import inf
 from time import time
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog import RunningServer
-from catalog.errors import NoLeader, TokenNotFound, Unavailable
+from catalog import Access, Ask, NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
 from catalog.features.acl.tables import TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
-from catalog.rpc.needs import Access
-from catalog.rpc.request import Ask
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 NOT_FOUND: Final = "ACL not found"
 CALLERS_MAX: Final = 10_000

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from catalog.rpc.needs import Access
+from catalog import Access
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
 """Resources whose rules are about names, or about all names that begin with a prefix."""

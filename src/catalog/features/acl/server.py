@@ -11,14 +11,22 @@ from contextlib import suppress
 from math import inf
 from pathlib import Path
 from time import time
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 from uuid import uuid4
 
 import trio
 
 import quorum
-from catalog import RunningServer
-from catalog.errors import AccessDisabled, PermissionDenied
+from catalog import (
+    CALLER_ADDRESS,
+    Access,
+    AccessDisabled,
+    Applied,
+    Handler,
+    PermissionDenied,
+    Request,
+    answers,
+)
 from catalog.features.acl.requests import (
     Authorize,
     Bootstrap,
@@ -39,9 +47,10 @@ from catalog.features.acl.tables import (
     DeleteToken,
 )
 from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, Token
-from catalog.rpc.needs import Access
-from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
-from catalog.store.command import Applied
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 log = logging.getLogger("catalog")
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias, TypeVar
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import WRITE, Command, Need, Refusal, Refuse, Table, check_cas
+from catalog import WRITE, Command, Need, Refusal, Refuse, Table, check_cas, evolve_unchecked
 from catalog.features.acl.values import (
     ANONYMOUS,
     BUILT_IN,
@@ -27,7 +27,6 @@ from catalog.limits import (
     check_index,
     check_name,
 )
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -1,1 +1,31 @@
-"""Network coordinates of nodes, which predict round trip times."""
+"""Network coordinates of nodes, which predict round trip times.
+
+It needs the feature for services, which has the nodes.
+"""
+
+from typing import Final
+
+from catalog import Feature
+from catalog.features.coordinates.batches import CoordinateBatches, UpdateCoordinate
+from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, SetCoordinates
+from catalog.features.coordinates.updates import CoordinateUpdates
+from catalog.features.coordinates.values import Coordinate
+
+COORDINATES: Final = Feature(
+    "coordinates",
+    tables=[COORDINATE_TABLE],
+    commands=[SetCoordinates],
+    queries=[Coordinates],
+    requests=[UpdateCoordinate],
+    on_agent=[CoordinateUpdates],
+    on_server=[CoordinateBatches],
+)
+
+__all__ = [
+    "COORDINATES",
+    "COORDINATE_TABLE",
+    "Coordinate",
+    "Coordinates",
+    "SetCoordinates",
+    "UpdateCoordinate",
+]

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import logging
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import frozen
 
-from catalog import Answerer, Part, Request, RunningServer, request
-from catalog.errors import Busy, Refused
+from catalog import WRITE, Answerer, Busy, Part, Refused, Request, answers, need, request
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.rpc.needs import WRITE, need
-from catalog.rpc.request import answers
 from quorum import QuorumError
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 log = logging.getLogger("catalog")
 

@@ -8,15 +8,13 @@ from typing import TYPE_CHECKING, Final
 from attrs import field, frozen
 from attrs.validators import deep_iterable, instance_of, max_len, min_len
 
-from catalog import Command, Query, Table
+from catalog import FILTERED, WRITE, Command, Need, Query, Table, request
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.limits import (
     check_optional_name,
 )
-from catalog.rpc.needs import FILTERED, WRITE, Need
-from catalog.rpc.request import request
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import logging
 from math import dist
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog import Part, RunningNode
-from catalog.errors import CatalogError
+from catalog import CatalogError, Part
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
+
 
 log = logging.getLogger("catalog")
 

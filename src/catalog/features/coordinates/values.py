@@ -7,6 +7,7 @@ from math import dist, inf
 from attrs import field, frozen
 
 import rumor.core.messages
+from catalog import Caller
 from catalog.limits import (
     check_name,
     check_number,
@@ -14,7 +15,6 @@ from catalog.limits import (
     check_optional_name,
     floats,
 )
-from catalog.rpc.needs import Caller
 
 
 @frozen

@@ -12,14 +12,23 @@ from uuid import UUID
 
 from attrs import field, frozen
 
-from catalog.errors import ProtocolError
+from catalog import (
+    FILTERED,
+    WAIT_SECONDS_MAX,
+    WRITE,
+    Answerer,
+    Blocking,
+    Caller,
+    ProtocolError,
+    Request,
+    dumps,
+    evolve_unchecked,
+    loads,
+    need,
+    request,
+)
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
 from catalog.patterns import check_pattern
-from catalog.rpc.codec import dumps, loads
-from catalog.rpc.needs import FILTERED, WRITE, Caller, need
-from catalog.rpc.request import Answerer, Blocking, Request, request
-from catalog.store.query import WAIT_SECONDS_MAX
-from catalog.unchecked import evolve_unchecked
 
 EVENTS_MAX: Final = 256
 """The number of events that each agent keeps, as in Consul."""

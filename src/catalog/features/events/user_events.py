@@ -5,20 +5,23 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 import trio
 from attrs import Factory, define
 
 import rumor
-from catalog import Part, RunningNode
-from catalog.errors import Busy, ProtocolError, Unavailable
+from catalog import Busy, Part, ProtocolError, Unavailable, answers
 from catalog.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
 from catalog.patterns import Pattern
-from catalog.rpc.request import answers
 from rumor.core.messages import UserEvent
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
+
 
 log = logging.getLogger("catalog")
 

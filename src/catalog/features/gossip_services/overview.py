@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 from attrs import define, evolve
 
-from catalog import Guard
-from catalog.cluster.members import KnownAgents
+from catalog import Guard, Handler, unpacked
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.history.overview import failing_first, member_problems, summarize
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
 from catalog.features.services.checks import worst
-from catalog.rpc.codec import unpacked
-from catalog.rpc.request import Handler
+
+if TYPE_CHECKING:
+    from catalog import KnownAgents
 
 
 @define(eq=False)

@@ -9,12 +9,10 @@ from typing import Final
 import trio
 
 import rumor
-from catalog.errors import ProtocolError
+from catalog import ProtocolError, dumps, evolve_unchecked
 from catalog.features.gossip_services.view import PREFIX, GossipView, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
-from catalog.rpc.codec import dumps
-from catalog.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 

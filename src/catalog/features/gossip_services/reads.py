@@ -14,16 +14,20 @@ from typing import Any, Final
 
 import trio
 
-from catalog import Guard
-from catalog.errors import CatalogError, Unavailable
+from catalog import (
+    CatalogError,
+    Consistency,
+    Guard,
+    Handler,
+    Reply,
+    Unavailable,
+    evolve_unchecked,
+    unpacked,
+)
 from catalog.features.gossip_services.results import FINDERS, union
 from catalog.features.gossip_services.view import EVERYTHING, NAMES, SERVICES, GossipView, Topic
 from catalog.features.services.queries import GossipServices, Lookup, ServiceQuery, Services
 from catalog.features.services.values import GOSSIP, RAFT
-from catalog.rpc.codec import unpacked
-from catalog.rpc.request import Consistency, Handler
-from catalog.store.query import Reply
-from catalog.unchecked import evolve_unchecked
 
 READS: Final = (*FINDERS, GossipServices)
 

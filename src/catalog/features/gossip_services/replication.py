@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from catalog import Handler, Request, RunningNode
+from catalog import Handler, Request
 from catalog.features.gossip_services.overview import MergedOverview
 from catalog.features.gossip_services.publisher import RecordPublisher
 from catalog.features.gossip_services.reads import READS, MergedReads
@@ -12,6 +12,9 @@ from catalog.features.gossip_services.view import GossipView
 from catalog.features.history.requests import Overview
 from catalog.features.local.registrar import Publishing
 from catalog.features.local.registrations import LocalState
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
 
 
 class GossipReplication(Publishing):

@@ -11,18 +11,19 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from time import time_ns
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import trio
 from attrs import frozen
 
 import rumor
-from catalog.cluster.members import KnownAgents
-from catalog.config.agent import AgentConfig
+from catalog import AgentConfig, evolve_unchecked, loads
 from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
-from catalog.rpc.codec import loads
-from catalog.unchecked import evolve_unchecked
+
+if TYPE_CHECKING:
+    from catalog import KnownAgents
+
 
 log = logging.getLogger("catalog")
 

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from itertools import islice
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
 import trio
 from attrs import evolve
 
-from catalog import Part, RunningServer
-from catalog.cluster.requests import MemberHealth
+from catalog import READ, MemberHealth, Need, Part, answers
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.history.causes import NO_ANSWER, explain, has_failed, why_failing
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
@@ -21,9 +20,11 @@ from catalog.features.history.values import HistoryEvent, HistoryKind, MayRead, 
 from catalog.features.services.checks import SEVERITY, Status, worst
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE, tags_of
 from catalog.features.services.values import Instance, NodeView
-from catalog.rpc.needs import READ, Need
-from catalog.rpc.request import answers
 from quorumkit.nursery import background_tasks
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 EVENTS_SHOWN: Final = 8
 TAGS_SHOWN: Final = 8

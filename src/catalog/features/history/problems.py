@@ -9,18 +9,20 @@ import logging
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import define
 
 import rumor
-from catalog import Part, RunningNode
-from catalog.errors import CatalogError
+from catalog import Ask, CatalogError, Part
 from catalog.features.history.requests import AGENT_PROBLEMS_MAX, ReportAgent
 from catalog.features.history.values import Problem
 from catalog.features.services.checks import Status
-from catalog.rpc.request import Ask
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
+
 
 log = logging.getLogger("catalog")
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from attrs import field, frozen
 from attrs.validators import ge, max_len
 
-from catalog import Query
+from catalog import FILTERED, WRITE, Answerer, Consistency, Query, Request, need, request
 from catalog.features.history.timeline import TIMELINE
 from catalog.features.history.values import (
     HistoryEvent,
@@ -25,8 +25,6 @@ from catalog.features.services.checks import Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.values import Session
 from catalog.limits import check_interval, check_name, check_optional_name, seconds
-from catalog.rpc.needs import FILTERED, WRITE, need
-from catalog.rpc.request import Answerer, Consistency, Request, request
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog import Part, RunningServer
+from catalog import Part, answers, evolve_unchecked
 from catalog.features.history.requests import (
     LockHolder,
     LockHolders,
@@ -18,8 +18,10 @@ from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import SESSION_TABLE
-from catalog.rpc.request import answers
-from catalog.unchecked import evolve_unchecked
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 LOOK_SECONDS: Final = 1.0
 """Interval at which the leader compares its configuration and its clock with the history."""

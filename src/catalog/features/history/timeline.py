@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from attrs import frozen
 
-from catalog import BaseTable, Command, Content
+from catalog import BaseTable, Command, Content, evolve_unchecked, parts_of
 from catalog.features.history.causes import describe_instance, describe_node
 from catalog.features.history.values import (
     HistoryEvent,
@@ -31,8 +31,6 @@ from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
 from catalog.features.sessions.values import Session
-from catalog.store.transactions import parts_of
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

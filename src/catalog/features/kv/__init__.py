@@ -1,1 +1,60 @@
-"""The key-value store."""
+"""The key-value store, and the locks that sessions hold on its keys.
+
+It needs the feature for sessions.
+"""
+
+from typing import Final
+
+from catalog import Feature
+from catalog.features.kv.commands import (
+    Acquire,
+    DeleteKey,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadKey,
+    ReadTree,
+    Release,
+)
+from catalog.features.kv.delays import LOCK_DELAYS
+from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.table import KEY_TABLE
+from catalog.features.kv.values import FencingToken, KeyChange, KeyValue
+
+KV: Final = Feature(
+    "kv",
+    tables=[KEY_TABLE, LOCK_DELAYS],
+    commands=[
+        PutKey,
+        DeleteKey,
+        Acquire,
+        Release,
+        ReadKey,
+        ReadTree,
+        ExpectIndex,
+        ExpectHolder,
+        ExpectAbsent,
+    ],
+    queries=[Get, Keys, Items],
+)
+
+__all__ = [
+    "KEY_TABLE",
+    "KV",
+    "Acquire",
+    "DeleteKey",
+    "ExpectAbsent",
+    "ExpectHolder",
+    "ExpectIndex",
+    "FencingToken",
+    "Get",
+    "Items",
+    "KeyChange",
+    "KeyValue",
+    "Keys",
+    "PutKey",
+    "ReadKey",
+    "ReadTree",
+    "Release",
+]

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from attrs import Attribute, field, frozen
 
-from catalog import Command, Refusal, Refuse, check_cas
+from catalog import READ, WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
 from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue
@@ -27,8 +27,6 @@ from catalog.limits import (
     check_text,
     check_value,
 )
-from catalog.rpc.needs import READ, WRITE, Need
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

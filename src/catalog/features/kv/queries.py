@@ -6,15 +6,13 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from catalog import Query
+from catalog import FILTERED, READ, Query, need, request
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue
 from catalog.limits import (
     check_key,
     check_text,
 )
-from catalog.rpc.needs import FILTERED, READ, need
-from catalog.rpc.request import request
 
 if TYPE_CHECKING:
     from catalog import Store

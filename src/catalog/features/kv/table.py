@@ -24,11 +24,9 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from attrs import frozen
 
-from catalog import BaseTable, ChangeKind, Content, RowChange
+from catalog import READ, BaseTable, ChangeKind, Content, Need, RowChange, evolve_unchecked
 from catalog.features.kv.values import KeyValue
-from catalog.rpc.needs import READ, Need
 from catalog.store.content import KEY, PREFIX, Edit, Group, Groups, in_parts, net_changes, rebased
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from catalog.rpc.needs import Caller
+from catalog import Caller
 
 
 @frozen

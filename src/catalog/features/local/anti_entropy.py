@@ -12,13 +12,13 @@ import logging
 from collections.abc import Callable, Sequence
 from math import inf
 from random import Random
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 from attrs import evolve
 
-from catalog.cluster.members import KnownAgents
-from catalog.errors import (
+from catalog import (
+    Ask,
     CatalogError,
     NoLeader,
     NoServers,
@@ -26,6 +26,8 @@ from catalog.errors import (
     PermissionDenied,
     ProtocolError,
     Refused,
+    Reply,
+    answers,
 )
 from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
@@ -52,8 +54,10 @@ from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import RAFT, Node, NodeView, Service
 from catalog.limits import is_host_name
-from catalog.rpc.request import Ask, answers
-from catalog.store.query import Reply
+
+if TYPE_CHECKING:
+    from catalog import KnownAgents
+
 
 log = logging.getLogger("catalog")
 

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from catalog.cluster.requests import Role
+from catalog import Command, Role, evolve_unchecked
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.commands import (
     DeregisterCheck,
@@ -29,8 +29,6 @@ from catalog.features.services.commands import (
 )
 from catalog.features.services.reconcile import ALIVE, SERVERS
 from catalog.features.services.values import CheckState, NodeView, Service
-from catalog.store.command import Command
-from catalog.unchecked import evolve_unchecked
 
 
 @frozen

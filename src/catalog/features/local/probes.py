@@ -20,8 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
 
-from catalog.config.agent import parse_address
-from catalog.errors import ConfigError
+from catalog import ConfigError
 from catalog.features.services.checks import (
     GrpcCheck,
     HttpCheck,
@@ -33,6 +32,7 @@ from catalog.features.services.checks import (
 )
 from catalog.features.services.credentials import public_url
 from catalog.limits import OUTPUT_CHARS_MAX
+from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
 
 if TYPE_CHECKING:

@@ -7,12 +7,12 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 from attrs import evolve
 
-from catalog import CatalogError, Gauge, Handler, Handlers, Part, Request, RunningNode, handlers_of
+from catalog import CatalogError, Gauge, Handler, Handlers, Part, Request, handlers_of
 from catalog.cluster.requests import AgentDetails, AgentInfo, Info, InspectAgent, InspectCluster
 from catalog.features.local.anti_entropy import AntiEntropy, Publisher
 from catalog.features.local.cached import LookupCache
@@ -23,6 +23,10 @@ from catalog.features.local.requests import Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import node_of
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
+
 
 log = logging.getLogger("catalog")
 

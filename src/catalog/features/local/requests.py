@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Part
+from catalog import FILTERED, READ, WRITE, Answerer, Caller, Need, Part, Request, request
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.commands import needs_to_change
 from catalog.features.services.credentials import public_check
@@ -21,8 +21,6 @@ from catalog.limits import (
     clip,
     seconds,
 )
-from catalog.rpc.needs import FILTERED, READ, WRITE, Caller, Need
-from catalog.rpc.request import Answerer, Request, request
 
 if TYPE_CHECKING:
     from catalog import RunningNode

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from catalog.errors import CatalogError, ProtocolError
+from catalog import CatalogError, ProtocolError
 from catalog.features.local.persistence import SAVE_SECONDS, RegistrationFiles
 from catalog.features.local.registrations import LocalState
 

@@ -12,21 +12,31 @@ import logging
 from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 from attrs import evolve
 
-from catalog import Handler, Part, RunningNode, RunningServer, answers, unpacked
-from catalog.errors import CatalogError
+from catalog import (
+    HIDDEN,
+    Ask,
+    CatalogError,
+    Handler,
+    Part,
+    Reply,
+    Request,
+    answers,
+    evolve_unchecked,
+    unpacked,
+)
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.table import QUERY_TABLE
 from catalog.features.queries.values import Failover, QueryResult
-from catalog.rpc.needs import HIDDEN
-from catalog.rpc.request import Ask, Request
-from catalog.store.query import Reply
-from catalog.unchecked import evolve_unchecked
 from catalog.wan.requests import Datacenter, Datacenters
+
+if TYPE_CHECKING:
+    from catalog import RunningNode, RunningServer
+
 
 log = logging.getLogger("catalog")
 

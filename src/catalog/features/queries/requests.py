@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Query
+from catalog import FILTERED, READ, Need, Query, request
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.queries.table import QUERY_TABLE, chosen, resolve
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
@@ -22,8 +22,6 @@ from catalog.limits import (
     check_optional_name,
     check_text,
 )
-from catalog.rpc.needs import FILTERED, READ, Need
-from catalog.rpc.request import request
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from attrs import evolve, field, frozen
 from attrs.validators import instance_of
 
-from catalog import Command, Refusal, Refuse, Table
+from catalog import READ, WRITE, Command, Need, Refusal, Refuse, Table
 from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
@@ -25,7 +25,6 @@ from catalog.limits import (
     check_name,
 )
 from catalog.patterns import Pattern
-from catalog.rpc.needs import READ, WRITE, Need
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
+from catalog import HIDDEN, WRITE, Caller, Need, evolve_unchecked
 from catalog.features.services.values import Instance
 from catalog.limits import (
     check_name,
@@ -29,8 +30,6 @@ from catalog.limits import (
     strings,
 )
 from catalog.patterns import check_pattern
-from catalog.rpc.needs import HIDDEN, WRITE, Caller, Need
-from catalog.unchecked import evolve_unchecked
 
 
 @frozen

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
-from catalog import Command, Refuse, check_cas
+from catalog import WRITE, Command, Need, Refuse, check_cas, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.records import NODE, NodeRecord
 from catalog.features.services.table import SERVICE_TABLE
@@ -35,9 +35,7 @@ from catalog.limits import (
     check_text,
     clip,
 )
-from catalog.rpc.needs import WRITE, Need
 from catalog.store.content import written
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -6,12 +6,14 @@ After a restart of all servers, gossip does not know the agents that have not re
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from catalog import Consistency, Handler, Part, Request, RunningNode
-from catalog.cluster.key_rotation import refuse_lockout
-from catalog.cluster.requests import ChangeKeyring
+from catalog import Consistency, Handler, Part, Request
+from catalog.cluster.requests import ChangeKeyring, refuse_lockout
 from catalog.features.services.queries import Nodes
+
+if TYPE_CHECKING:
+    from catalog import RunningNode
 
 
 class LockoutCheck(Part):

@@ -14,11 +14,10 @@ from typing import Final
 
 import trio
 
-from catalog import CatalogError, Consistency, Transport
+from catalog import Ask, CatalogError, Consistency, Transport
 from catalog.features.services.queries import GossipServices, Lookup
 from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import RAFT
-from catalog.rpc.request import Ask
 
 LOOKUP_SECONDS: Final = 5.0
 """The longest wait of a blocking lookup; its result shows that there is contact."""

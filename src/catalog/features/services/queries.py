@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from attrs import field, frozen
 from attrs.validators import in_, instance_of, optional
 
-from catalog import Query
+from catalog import FILTERED, Answerer, Query, evolve_unchecked, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import NODES, SERVICE_TABLE, has_meta
 from catalog.features.services.values import (
@@ -25,15 +25,15 @@ from catalog.limits import (
     mapping_field,
     seconds,
 )
-from catalog.rpc.needs import FILTERED
-from catalog.rpc.request import Answerer, T_co, request
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store
 
 
 OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)
+
+
+T_co = TypeVar("T_co", covariant=True)
 
 
 @frozen

@@ -17,12 +17,11 @@ commands are sorted by name, so that a run can be reproduced.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final, assert_never
+from typing import TYPE_CHECKING, Any, Final, assert_never
 
 from attrs import evolve, frozen
 
-from catalog.cluster.metadata import KnownAgent
-from catalog.cluster.requests import MemberHealth, Role
+from catalog import Command, MemberHealth, Role
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.commands import (
     DeregisterNode,
@@ -31,7 +30,10 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.values import CheckState, Node, NodeView, Service
-from catalog.store.command import Command
+
+if TYPE_CHECKING:
+    from catalog import KnownAgent
+
 
 ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")
 FAILED = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachable")

@@ -7,19 +7,20 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 
-from catalog import Part, RunningServer
-from catalog.cluster.leader_task import GRACE_SECONDS
+from catalog import Command, Part, batches
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import MemberView, node_of, reconcile
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import NodeView
-from catalog.store.command import Command
-from catalog.store.transactions import batches
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 log = logging.getLogger("catalog")
 
@@ -34,7 +35,6 @@ class Reconciler(Part):
         self._agents = server.node.agents
         self._guard = None if share is None else EvictionGuard(share, window)
         """The protection against mass eviction, if it is enabled."""
-        self._begun = trio.current_time()
         self._term = 0
         """The term in which the guard was created."""
 
@@ -47,7 +47,7 @@ class Reconciler(Part):
         members = self._members()
         nodes = {view.node.name: view for view in self._server.db[SERVICE_TABLE].nodes()}
         operations = reconcile(nodes, members, leader=self._server.node.name)
-        if trio.current_time() - self._begun < GRACE_SECONDS:  # gossip may not know all nodes yet
+        if not self._server.knows_all_members:
             known = self._agents.known
             operations = tuple(
                 one for one in operations if type(one) is not DeregisterNode or one.node in known

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from attrs import Factory, define, frozen
 
+from catalog import evolve_unchecked
 from catalog.features.services.values import CheckState, Instance, NodeCheck, NodeView, Service
 from catalog.store.content import Group
-from catalog.unchecked import evolve_unchecked
 
 NODE = ""
 """The owner of checks that belong to the node, and not to a service."""

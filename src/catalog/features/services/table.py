@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from catalog import BaseTable, ChangeKind, Content, RowChange
+from catalog import READ, BaseTable, ChangeKind, Content, Need, RowChange, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.records import (
     NODE,
@@ -36,10 +36,8 @@ from catalog.features.services.values import (
     Service,
     View,
 )
-from catalog.rpc.needs import READ, Need
 from catalog.store.changes import ChangeLog
 from catalog.store.content import ALL, Edit, Group, Indexes, net_changes, rebased
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog import Store

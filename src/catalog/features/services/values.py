@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
-from catalog.cluster.requests import Role
+from catalog import WRITE, Caller, ChangeKind, Need, Role, evolve_unchecked
 from catalog.features.services.checks import (
     GOSSIP_CHECK,
     KEPT_OUTPUT,
@@ -39,9 +39,6 @@ from catalog.limits import (
     mapping_field,
     strings,
 )
-from catalog.rpc.needs import WRITE, Caller, Need
-from catalog.store.changes import ChangeKind
-from catalog.unchecked import evolve_unchecked
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:

@@ -1,1 +1,40 @@
-"""Sessions, their expiry, and the locks that depend on them."""
+"""Sessions, which end with their TTL, their node or their checks.
+
+It needs the feature for services, which has the nodes and the checks.
+"""
+
+from typing import Final
+
+from catalog import Feature
+from catalog.features.sessions.expiry import Expiry
+from catalog.features.sessions.table import (
+    SESSION_TABLE,
+    CreateSession,
+    DestroySession,
+    ExpireSession,
+    GetSession,
+    RenewSession,
+    Sessions,
+)
+from catalog.features.sessions.values import Behaviour, Session
+
+SESSIONS: Final = Feature(
+    "sessions",
+    tables=[SESSION_TABLE],
+    commands=[CreateSession, DestroySession, ExpireSession],
+    queries=[Sessions, GetSession],
+    requests=[RenewSession],
+    on_server=[Expiry],
+)
+
+__all__ = [
+    "SESSIONS",
+    "SESSION_TABLE",
+    "Behaviour",
+    "CreateSession",
+    "DestroySession",
+    "GetSession",
+    "RenewSession",
+    "Session",
+    "Sessions",
+]

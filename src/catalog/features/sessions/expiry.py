@@ -7,11 +7,11 @@ again.
 from __future__ import annotations
 
 import logging
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog import Part, RunningServer
+from catalog import Part, answers, batches
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.table import (
     SESSION_TABLE,
@@ -19,8 +19,10 @@ from catalog.features.sessions.table import (
     RenewSession,
 )
 from catalog.features.sessions.values import Session
-from catalog.rpc.request import answers
-from catalog.store.transactions import batches
+
+if TYPE_CHECKING:
+    from catalog import RunningServer
+
 
 log = logging.getLogger("catalog")
 

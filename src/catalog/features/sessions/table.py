@@ -13,7 +13,19 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Command, Query, Refusal, Refuse, Table
+from catalog import (
+    FILTERED,
+    WRITE,
+    Answerer,
+    Command,
+    Need,
+    Query,
+    Refusal,
+    Refuse,
+    Request,
+    Table,
+    request,
+)
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import (
     require_node,
@@ -27,8 +39,6 @@ from catalog.limits import (
     check_name,
     check_optional_name,
 )
-from catalog.rpc.needs import FILTERED, WRITE, Need
-from catalog.rpc.request import Answerer, Request, request
 
 if TYPE_CHECKING:
     from catalog import Store

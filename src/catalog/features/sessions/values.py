@@ -12,6 +12,7 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
+from catalog import Caller
 from catalog.features.services.checks import GOSSIP_CHECK
 from catalog.limits import (
     check_lock_delay,
@@ -23,7 +24,6 @@ from catalog.limits import (
     seconds,
     strings,
 )
-from catalog.rpc.needs import Caller
 
 
 class Behaviour(enum.Enum):

@@ -11,6 +11,7 @@ from typing import Any
 from cyclopts import App
 
 import catalog
+from catalog import Command, Write
 from catalog.features.kv.commands import Acquire, PutKey, Release
 from catalog.features.kv.queries import Keys
 from catalog.features.kv.values import KeyValue
@@ -26,8 +27,6 @@ from catalog.interfaces.cli.parameters import (
     consistency,
 )
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.store.command import Command
-from catalog.store.write import Write
 
 IMPORT_KEYS_MAX = 64
 """Keys that are imported in one transaction."""

@@ -12,6 +12,7 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
+from catalog import Write
 from catalog.cluster.operator import (
     GetAutopilotConfig,
     Peers,
@@ -38,7 +39,6 @@ from catalog.interfaces.cli.parameters import (
     consistency,
 )
 from catalog.snapshots import restore, save, unpack
-from catalog.store.write import Write
 from quorumkit.durable_files import write_durably
 
 operator = App(name="operator", help="Inspect and manage the servers.")

@@ -12,6 +12,7 @@ import trio
 from attrs import evolve, frozen
 
 import catalog
+from catalog import Query
 from catalog.features.events.requests import Events
 from catalog.features.kv.values import KeyChange
 from catalog.features.services.queries import Checks, Nodes, Services
@@ -24,7 +25,6 @@ from catalog.interfaces.cli.parameters import (
     Count,
 )
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
-from catalog.store.query import Query
 
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")

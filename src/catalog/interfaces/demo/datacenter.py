@@ -9,6 +9,7 @@ import trio
 from attrs import define, field
 
 import catalog
+from catalog import Write
 from catalog.features.queries.table import SetQuery
 from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.interfaces.demo.cluster import Cluster
@@ -18,7 +19,6 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import Site
 from catalog.interfaces.demo.verify import count_lost
-from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Datacenter", "start_datacenters"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import trio
 from attrs import define, field
 
+from catalog import Consistency
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.cluster import AgentProcess, Cluster
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
@@ -17,7 +18,6 @@ from catalog.interfaces.demo.load import Ledger, Writer, start_writers, stop_wri
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
-from catalog.rpc.request import Consistency
 
 __all__ = ["Story"]
 

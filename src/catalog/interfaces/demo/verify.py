@@ -7,8 +7,7 @@ from collections.abc import Mapping
 import trio
 
 import catalog
-from catalog import Catalog
-from catalog.rpc.request import Consistency
+from catalog import Catalog, Consistency
 
 __all__ = ["count_lost"]
 

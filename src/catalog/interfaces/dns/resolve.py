@@ -17,7 +17,7 @@ import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog
+from catalog import Catalog, Consistency
 from catalog.cluster.requests import MemberHealth, Members, Role
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.services.checks import Status
@@ -38,7 +38,6 @@ from catalog.interfaces.dns.names import (
 from catalog.interfaces.dns.records import Record
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
-from catalog.rpc.request import Consistency
 from catalog.wan.requests import Datacenters
 
 __all__ = ["Found", "Resolver"]

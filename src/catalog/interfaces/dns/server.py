@@ -21,7 +21,7 @@ from attrs import evolve
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from catalog import Catalog
+from catalog import CALLER_ADDRESS, Catalog
 from catalog.cluster.requests import Members, Role
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.errors import CatalogError, NoServers, StartError
@@ -47,7 +47,6 @@ from catalog.interfaces.dns.replies import (
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
-from catalog.rpc.request import CALLER_ADDRESS
 from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host
 

@@ -8,6 +8,7 @@ from typing import Any
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog import Command, Transaction
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -33,8 +34,6 @@ from catalog.interfaces.http.to_json import (
     node,
     node_services,
 )
-from catalog.store.command import Command
-from catalog.store.transactions import Transaction
 from catalog.wan.requests import Datacenters
 
 __all__ = [

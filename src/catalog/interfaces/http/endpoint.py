@@ -18,12 +18,12 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from catalog import Catalog
+from catalog import Request as CatalogRequest
 from catalog.errors import CatalogError
 from catalog.interfaces.http.body_stream import BodyStream
 from catalog.interfaces.http.errors import HttpError, http_error_of
 from catalog.interfaces.http.options import Options, parse_bool, parse_number, read_options
 from catalog.interfaces.http.responses import empty, error_response, json_response
-from catalog.rpc.request import Request as CatalogRequest
 
 __all__ = ["Call", "Endpoint", "Handler", "Site"]
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from catalog import Refusal
 from catalog.errors import (
     AccessDisabled,
     Busy,
@@ -21,7 +22,6 @@ from catalog.errors import (
     Refused,
     ServersNeeded,
 )
-from catalog.store.command import Refusal
 
 __all__ = ["NO_LEADER", "HttpError", "http_error_of"]
 

@@ -16,13 +16,13 @@ from typing import Final
 import trio
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
 from catalog.interfaces.http.body_stream import BodyStream
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
 from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.settings import HttpSettings
-from catalog.rpc.request import CALLER_ADDRESS
 from quorumkit.listeners import plain_host
 
 __all__ = ["Guard"]

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog import Command, Refusal
 from catalog.errors import Refused
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
@@ -26,7 +27,6 @@ from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty, json_list
 from catalog.interfaces.http.to_json import key_value
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.store.command import Command, Refusal
 
 __all__ = ["delete", "get", "put"]
 

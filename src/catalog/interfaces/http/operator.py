@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog import Consistency, Refusal
 from catalog.cluster.operator import (
     GetAutopilotConfig,
     Health,
@@ -27,8 +28,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
-from catalog.rpc.request import Consistency
-from catalog.store.command import Refusal
 
 __all__ = [
     "autopilot_health",

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog import Applied, Command, Consistency, Query, Reply, Write
 from catalog.errors import Refused
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.interfaces.filters import Fields, parse_filter
@@ -20,10 +21,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
-from catalog.rpc.request import Consistency
-from catalog.store.command import Applied, Command
-from catalog.store.query import Query, Reply
-from catalog.store.write import Write
 
 __all__ = ["apply", "filter_of", "near_of", "read", "respond_list", "write"]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from starlette.responses import Response
 
+from catalog import Consistency
 from catalog.cluster.operator import Peer, Peers
 from catalog.errors import CatalogError, NoPath
 from catalog.interfaces.http.endpoint import Call
-from catalog.rpc.request import Consistency
 
 __all__ = ["leader", "leader_address", "peers"]
 

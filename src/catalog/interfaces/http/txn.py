@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
+from catalog import BATCH_COMMANDS_MAX, Applied, Command, Transaction
 from catalog.features.kv.commands import (
     UNKNOWN_KEY,
     Acquire,
@@ -48,8 +49,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
 from catalog.limits import VALUE_BYTES_MAX
-from catalog.store.command import Applied, Command
-from catalog.store.transactions import BATCH_COMMANDS_MAX, Transaction
 
 __all__ = ["commit"]
 

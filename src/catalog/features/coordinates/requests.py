@@ -1,3 +1,0 @@
-"""The requests about network coordinates."""
-
-from __future__ import annotations

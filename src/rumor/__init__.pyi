@@ -1,0 +1,53 @@
+# The public names of `rumor`. At run time each is imported when it is first used.
+
+__all__: list[str]  # noqa: PYI035 - all names below
+
+from rumor.config import Config as Config
+from rumor.core.effects import Conflicted as Conflicted
+from rumor.core.effects import Failed as Failed
+from rumor.core.effects import Joined as Joined
+from rumor.core.effects import Left as Left
+from rumor.core.effects import Reachable as Reachable
+from rumor.core.effects import Reaped as Reaped
+from rumor.core.effects import RecordChanged as RecordChanged
+from rumor.core.effects import Recovered as Recovered
+from rumor.core.effects import Restarted as Restarted
+from rumor.core.effects import Suspected as Suspected
+from rumor.core.effects import Unreachable as Unreachable
+from rumor.core.effects import Updated as Updated
+from rumor.core.messages import Address as Address
+from rumor.core.messages import Health as Health
+from rumor.core.messages import Name as Name
+from rumor.core.messages import UserEvent as UserEvent
+from rumor.core.record_set import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
+from rumor.errors import AgentClosed as AgentClosed
+from rumor.errors import ConfigError as ConfigError
+from rumor.errors import EventTooLarge as EventTooLarge
+from rumor.errors import ForeignCluster as ForeignCluster
+from rumor.errors import JoinFailed as JoinFailed
+from rumor.errors import KeysIncomplete as KeysIncomplete
+from rumor.errors import MetaTooLarge as MetaTooLarge
+from rumor.errors import NotAuthentic as NotAuthentic
+from rumor.errors import NotFailed as NotFailed
+from rumor.errors import Overloaded as Overloaded
+from rumor.errors import ProtocolError as ProtocolError
+from rumor.errors import QueryInvalid as QueryInvalid
+from rumor.errors import RecordsTooLarge as RecordsTooLarge
+from rumor.errors import RumorError as RumorError
+from rumor.keyring import Keyring as Keyring
+from rumor.seeds import Discovery as Discovery
+from rumor.seeds import Seed as Seed
+from rumor.trio.agent import Agent as Agent
+from rumor.trio.keys import ClusterKeys as ClusterKeys
+from rumor.trio.keys import Held as Held
+from rumor.trio.keys import KeyReport as KeyReport
+from rumor.trio.opening import open_agent as open_agent
+from rumor.trio.polls import Poll as Poll
+from rumor.trio.polls import Question as Question
+from rumor.trio.polls import Response as Response
+from rumor.trio.statistics import AgentStatistics as AgentStatistics
+from rumor.trio.subscription import Subscription as Subscription
+from rumor.trio.view import AgentEvent as AgentEvent
+from rumor.trio.view import EventsLost as EventsLost
+from rumor.trio.view import Member as Member
+from rumor.trio.view import MembershipEvent as MembershipEvent

@@ -1,0 +1,93 @@
+"""`examples/gpus.py` is a whole registry on the kernel alone."""
+
+from __future__ import annotations
+
+import ast
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import trio
+
+import catalog
+from catalog import Refused
+from catalog.testing import open_cluster
+from examples import gpus
+from examples.gpus import GPUS, Claim, Offer, Worker, Workers
+
+EXAMPLE = Path(gpus.__file__)
+
+RUN_A_WORKER = """
+import sys, trio
+from catalog import AgentConfig, connect_node, open_node
+from examples.gpus import GPUS, Claim, Workers, main
+
+async def run():
+    async with open_node(AgentConfig.dev(bind="127.0.0.1:0"), GPUS) as server:
+        async with connect_node(server.address) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(main, "w", "127.0.0.1:0", server.address, "h100")
+            async for free in client.watch(Workers(free="h100")):
+                if free:
+                    break
+            assert "w" == (await client.do(Claim("h100", "train"))).name
+            nursery.cancel_scope.cancel()
+
+trio.run(run)
+print(*sorted(sys.modules))
+"""
+
+
+def test_it_is_short_and_uses_only_public_names():
+    """It has at most 100 lines, and imports from the top of `catalog` only."""
+    text = EXAMPLE.read_text()
+    imports = [one for one in ast.walk(ast.parse(text)) if isinstance(one, ast.ImportFrom)]
+    ours = [one for one in imports if str(one.module).startswith("catalog")]
+
+    assert len(text.splitlines()) <= 100
+    assert {"catalog"} == {one.module for one in ours}
+    used = {name.name for one in ours for name in one.names}
+    assert used | set(re.findall(r"catalog\.(\w+)", text)) <= set(catalog.__all__)
+
+
+def test_a_process_that_runs_it_loads_no_feature():
+    """A server, a worker and a client run on sockets, without the standard registry."""
+    line = [sys.executable, "-c", RUN_A_WORKER]
+    done = subprocess.run(
+        line, capture_output=True, text=True, timeout=60, check=False, cwd=EXAMPLE.parent.parent
+    )
+
+    assert done.returncode == 0, done.stderr
+    modules = done.stdout.splitlines()[-1].split()
+    above = ("catalog.features", "catalog.standard", "catalog.api", "catalog.interfaces")
+    assert "catalog.node" in modules
+    assert [] == [name for name in modules if name.startswith(above)]
+
+
+async def test_a_claim_survives_the_leader(autojump_clock):
+    """The next leader refuses to give the same worker to another job."""
+    async with open_cluster(GPUS) as cluster:
+        worker = await cluster.start("c1")
+        await worker.do(Offer(Worker("c1", "h100")))
+        assert Worker("c1", "h100", "train") == await worker.do(Claim("h100", "train"))
+
+        await cluster.crash((await cluster.leader()).name)
+        leader = await cluster.leader()
+
+        with pytest.raises(Refused, match="no h100 is free"):
+            await leader.do(Claim("h100", "serve"))
+
+
+async def test_the_leader_removes_a_failed_worker(autojump_clock):
+    """A watch on another node sees the worker come and go."""
+    async with open_cluster(GPUS) as cluster:
+        watch = (await cluster.start("s1")).watch(Workers())
+        assert () == await anext(watch)
+
+        await (await cluster.start("c1")).do(Offer(Worker("c1", "h100")))
+        assert (Worker("c1", "h100"),) == await anext(watch)
+
+        await cluster.crash("c1")
+        with trio.fail_after(120):
+            assert () == await anext(watch)
