@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import expect
 
-from benchmarks.browser import CHROMIUM, MARGIN_SECONDS, NO_CHROMIUM, open_browser, open_servers
+from benchmarks.browser import CHROMIUM, NO_CHROMIUM, PATIENCE_SECONDS, open_browser, open_servers
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)
-expect.set_options(timeout=MARGIN_SECONDS * 1000)
+expect.set_options(timeout=PATIENCE_SECONDS * 1000)
 
 ACL = '[acl]\nenabled = true\ndefault_policy = "deny"\ninitial_management = "root"\n'
 
@@ -35,7 +35,7 @@ def visit(browser):
     def visit(agent, view, token="root", **options):
         page = browser.new_page(**options)
         pages.append(page)
-        page.set_default_timeout(MARGIN_SECONDS * 1000)
+        page.set_default_timeout(PATIENCE_SECONDS * 1000)
         page.on("pageerror", lambda error: errors.append(str(error)))
         page.on("console", lambda one: errors.append(one.text) if "Policy" in one.text else None)
         if token:
