@@ -25,11 +25,11 @@ import trio
 from attrs import frozen
 
 from catalog.api import Catalog
-from catalog.cluster.operator import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, ProtocolError, Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot import parts_by_table
+from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 
 MARK: Final = b"catalog-snapshot/1\n"
 HEAD_BYTES_MAX: Final = 4096

@@ -7,6 +7,7 @@ from tests.sabotage import (
     batteries,
     confirmation,
     elections,
+    kernel,
     membership,
     operation,
     reads,
@@ -33,6 +34,7 @@ CHAPTERS = (
     operation,
     batteries,
     access,
+    kernel,
 )
 
 ROWS: dict[str, Row] = {

@@ -1,4 +1,4 @@
-"""Requests about the servers: Raft configuration, leadership, autopilot, snapshots."""
+"""Requests about the servers: Raft configuration, leadership, autopilot."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.limits import check_name
 from catalog.rpc.needs import OPEN, READ, WRITE, need
 from catalog.rpc.request import Answerer, Consistency, Request, request
-from catalog.store.command import Applied
 
 
 @frozen
@@ -143,49 +142,4 @@ class Health(Request[HealthReport]):
 @request(Answerer.LEADER, needs=need("operator", READ))
 @frozen
 class GetAutopilotConfig(Request[AutopilotConfigInForce]):
-    """Return the autopilot's rules that the leader applies; `SetAutopilotConfig` changes them."""
-
-
-# Snapshots. `catalog.snapshots` combines these requests in two functions.
-
-
-@frozen
-class SnapshotMark:
-    """A snapshot that a server keeps for download."""
-
-    token: str
-    """Names the snapshot in `ReadSnapshot`: the server that keeps it, and a random text."""
-    index: int
-    """The last log entry that the snapshot contains."""
-    size: int
-    """The size in bytes."""
-    sha256: bytes
-
-
-@request(needs=need("acl", WRITE))
-@frozen
-class OpenSnapshot(Request[SnapshotMark]):
-    """Take a snapshot of the whole catalog, and keep it for a minute after the last read."""
-
-
-@request(needs=need("acl", WRITE))
-@frozen
-class ReadSnapshot(Request[bytes]):
-    """Return a chunk of a snapshot that `OpenSnapshot` took."""
-
-    token: str
-    offset: int
-
-
-@request(Answerer.LEADER, repeatable=False, needs=need("acl", WRITE))
-@frozen
-class RestoreChunk(Request[Applied]):
-    """Append a chunk of a snapshot to the log; the last one replaces the catalog on all servers."""
-
-    id: str = field(validator=check_name)
-    """A random name that tells this restoration from others."""
-    number: int
-    """0 for the first chunk; each is accepted once, in order."""
-    data: bytes
-    sha256: bytes = b""
-    """The checksum of the whole snapshot; only with the last chunk."""
+    """Return the configuration that the leader applies; `SetAutopilotConfig` changes it."""

@@ -9,13 +9,13 @@ from typing import Final
 import trio
 from attrs import Factory, define, field
 
-from catalog.cluster.operator import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 from catalog.errors import Busy
 from catalog.rpc.errors import OtherServer
 from catalog.rpc.request import answers
 from catalog.store.command import Applied
 from catalog.store.replica import Replica
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
+from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 
 SNAPSHOTS_MAX: Final = 2
 """Snapshots kept at the same time, each in memory."""

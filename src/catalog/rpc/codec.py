@@ -211,7 +211,7 @@ class Deferred:
 
     def decoded(self, kind: Any) -> Any:
         """Return the value, which has this type; raise `ProtocolError` as `loads` does."""
-        if self.kind is None:
+        if self.kind is not kind:
             self.value, self.kind = loads(self.encoded(), kind), kind
         return self.value
 
@@ -288,8 +288,19 @@ def _structure_encoded(value: object, _: Any) -> Encoded:
     return Encoded(value)
 
 
-def _structure_deferred(value: object, kind: Any) -> Deferred:
-    return Deferred(data=_structure_encoded(value, kind).data)
+def _deferred_hook() -> Callable[[object, Any], Deferred]:
+    """Return a hook that gives equal data the same object, so that it is decoded once."""
+    known = Cache()
+
+    def hook(data: Any, kind: Any) -> Deferred:
+        data = _structure_encoded(data, kind).data
+        found: Deferred | None = known.get(data)
+        if found is None:
+            found = Deferred(data=data)
+            known.add(data, found, len(data))
+        return found
+
+    return hook
 
 
 class Cache(dict[Any, Any]):
@@ -393,7 +404,7 @@ def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
     converter.register_unstructure_hook(float, lambda one: float(one) if type(one) is int else one)
     converter.register_structure_hook(Encoded, _structure_encoded)
     converter.register_unstructure_hook(Encoded, lambda value: value.data)
-    converter.register_structure_hook(Deferred, _structure_deferred)
+    converter.register_structure_hook(Deferred, _deferred_hook())
     converter.register_unstructure_hook(Deferred, Deferred.encoded)
     converter.register_structure_hook_factory(_is_tuple, _tuple_hook)
     converter.register_structure_hook_factory(_is_mapping, _mapping_hook)

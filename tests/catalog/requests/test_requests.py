@@ -12,15 +12,11 @@ from catalog.cluster.operator import (
     GetAutopilotConfig,
     Health,
     HealthReport,
-    OpenSnapshot,
     Peer,
     Peers,
     PeersReport,
-    ReadSnapshot,
     RemovePeer,
-    RestoreChunk,
     ServerHealth,
-    SnapshotMark,
     TransferLeadership,
 )
 from catalog.cluster.requests import (
@@ -124,6 +120,7 @@ from catalog.rpc.needs import WRITE, Need
 from catalog.rpc.request import Consistency, Request
 from catalog.store.command import Applied, Refusal
 from catalog.store.query import Reply
+from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk, SnapshotMark
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.feed import Delta

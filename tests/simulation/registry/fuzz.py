@@ -22,7 +22,9 @@ from attrs import evolve, frozen
 
 import catalog
 from catalog import AgentConfig, CatalogError
-from catalog.cluster.operator import ReadSnapshot, RemovePeer, RestoreChunk
+from catalog.store.snapshot_requests import ReadSnapshot
+from catalog.cluster.operator import RemovePeer
+from catalog.store.snapshot_requests import RestoreChunk
 from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken

@@ -14,11 +14,8 @@ from catalog.cluster.operator import (
     AddServer,
     GetAutopilotConfig,
     Health,
-    OpenSnapshot,
     Peers,
-    ReadSnapshot,
     RemovePeer,
-    RestoreChunk,
     TransferLeadership,
 )
 from catalog.cluster.requests import (
@@ -124,6 +121,7 @@ from catalog.features.sessions.table import (
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Request
 from catalog.store.command import Command
+from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from catalog.watch.requests import Watch, WatchMany
 

@@ -10,7 +10,6 @@ import pytest
 import trio
 
 from catalog import connect
-from catalog.cluster.operator import OpenSnapshot
 from catalog.cluster.requests import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound
@@ -36,6 +35,7 @@ from catalog.features.services.values import Service
 from catalog.features.sessions.table import CreateSession, DestroySession, Sessions
 from catalog.features.sessions.values import Session
 from catalog.store.command import Refusal
+from catalog.store.snapshot_requests import OpenSnapshot
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import Watch

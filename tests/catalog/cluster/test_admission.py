@@ -1,0 +1,71 @@
+"""A server that lacks a feature of the cluster gets no vote."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import trio
+from attrs import evolve, frozen
+
+from catalog import Feature, Table
+from catalog.testing import Cluster, open_cluster
+
+
+@frozen
+class Row:
+    """A row."""
+
+    name: str
+
+
+BOOKS = Feature("books", [Table("books", Row, "name")])
+FILMS = Feature("films", [Table("films", Row, "name")], version=2)
+
+
+async def servers_after_a_while(cluster: Cluster) -> tuple[str, ...]:
+    """Give the autopilot time, and return the voters and learners."""
+    await trio.sleep(8)
+    return (await cluster.leader()).raft.statistics().members.everyone
+
+
+async def test_a_new_server_says_what_it_lacks_and_is_admitted_with_it(autojump_clock):
+    """It needs each feature, and in the version in force."""
+    async with open_cluster(BOOKS, FILMS, servers=1, clients=0) as cluster:
+        await servers_after_a_while(cluster)
+        for features, lacks in (
+            ([BOOKS], "s4 lacks the feature 'films'"),
+            ([BOOKS, evolve(FILMS, version=1)], "s4 lacks version 2 of the feature 'films'"),
+        ):
+            node = await cluster.start("s4", *features)
+            assert "s4" not in await servers_after_a_while(cluster)
+            assert lacks in (await node.info())["state"]
+            await cluster.crash("s4")
+
+        await cluster.start("s4", BOOKS, FILMS)
+        assert "s4" in await servers_after_a_while(cluster)
+
+
+async def test_a_server_that_left_does_not_return_below_the_version_in_force(
+    autojump_clock, caplog
+):
+    """It has its data and asks for no admission, so the leader's log names what it lacks."""
+    async with open_cluster(evolve(FILMS, version=1), clients=0) as cluster:
+        await cluster.nodes["s3"].leave()
+        for name in ("s1", "s2"):
+            await cluster.crash(name)
+            await cluster.start(name, FILMS)
+        assert "s3" not in await servers_after_a_while(cluster)
+
+        await cluster.start("s3")
+
+        assert "s3" not in await servers_after_a_while(cluster)
+        assert "s3 lacks version 2 of the feature 'films'" in caplog.text
+
+
+def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
+    """So it works for any state machine."""
+    code = "import sys, catalog.replicated; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+
+    assert [] == [one for one in loaded if one.startswith(("catalog.store", "catalog.features"))]
