@@ -89,4 +89,4 @@ async def main(name: str, bind: str, seed: str, model: str = "") -> None:
 
 
 if __name__ == "__main__":
-    trio.run(main, *sys.argv[1:])
+    trio.run(lambda: main(*sys.argv[1:]))

@@ -155,8 +155,10 @@ class RunningServer:
     async def run(self) -> None:
         """Run the tasks of the kernel and of the features, until cancelled."""
         async with trio.open_nursery() as nursery:
-            for one in (self.replica, self.autopilot, *self.parts):
-                nursery.start_soon(one.run)
+            nursery.start_soon(self.replica.run)
+            nursery.start_soon(self.autopilot.run)
+            for part in self.parts:
+                nursery.start_soon(part.run)
             nursery.start_soon(self.while_leading, self._raise_versions)
             for feature in self.node.features:
                 for work in feature.on_leader:

@@ -14,7 +14,7 @@ from catalog.store.query import Query, Reply
 class Scripted(Registry):
     """Gives the prescribed answers one after the other, and then waits for ever."""
 
-    def __init__(self, *answers: Reply | Exception) -> None:
+    def __init__(self, *answers: Reply[str] | Exception) -> None:
         self.random = Random(1)
         self.answers = list(answers)
         self.asked: list[tuple[int | None, Consistency]] = []
@@ -30,7 +30,7 @@ class Scripted(Registry):
         return answer
 
 
-async def results(registry: Registry) -> list:
+async def results(registry: Registry) -> list[str]:
     """Return what a watch yields in a minute."""
     found = []
     with trio.move_on_after(60):

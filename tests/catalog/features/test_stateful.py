@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from catalog.watch.cache import Cache
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -44,7 +45,6 @@ from catalog.store.command import Applied, Command
 from catalog.store.query import Query
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
-from catalog.watch.cache import Cache
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry, decode
 

@@ -19,10 +19,10 @@ from catalog.features.services.values import Node, Service
 from catalog.store.changes import ChangeKind
 from catalog.unchecked import evolve_unchecked
 from catalog.watch import server as subscriptions
-from quorumkit.nursery import background_task
 from catalog.watch.multiplexer import Multiplexer
 from catalog.watch.requests import Watch, WatchMany
 from catalog.watch.subscriptions import Subscribing
+from quorumkit.nursery import background_task
 from tests.catalog.replicas import LocalReplica
 from tests.catalog.stores import Registry
 

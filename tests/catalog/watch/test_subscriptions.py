@@ -17,11 +17,11 @@ from catalog.features.kv.values import KeyChange, KeyValue
 from catalog.features.services.values import Change, Instance, Node, Service, View
 from catalog.store.changes import ChangeKind
 from catalog.watch import subscriptions
-from quorumkit.nursery import background_task
 from catalog.watch.feed import Delta
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import Watch, WatchUpdate
 from catalog.watch.subscriptions import Subscribing
+from quorumkit.nursery import background_task
 
 
 def instance(number: int) -> Instance:

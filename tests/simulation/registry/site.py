@@ -293,4 +293,5 @@ class Agent(Catalog):
     @property
     def replica(self) -> Replica | None:
         """Its copy of the registry, if it is a server."""
-        return self._composed.server and self._composed.server.replica
+        server = self._composed.server
+        return None if server is None else server.replica

@@ -37,7 +37,7 @@ from catalog.features.acl.tables import (
 )
 from catalog.features.acl.values import Identity, Policy, ResolvedToken, Role, Token
 
-ACL: Final = Feature(
+ACL: Final[Feature] = Feature(
     "acl",
     ACCESS_TABLES,
     get_args(AccessCommand),

@@ -11,7 +11,7 @@ from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, Se
 from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog.features.coordinates.values import Coordinate
 
-COORDINATES: Final = Feature(
+COORDINATES: Final[Feature] = Feature(
     "coordinates",
     tables=[COORDINATE_TABLE],
     commands=[SetCoordinates],

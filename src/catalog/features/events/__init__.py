@@ -9,6 +9,6 @@ from catalog import Feature
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.events.user_events import UserEvents
 
-EVENTS: Final = Feature("events", requests=[FireEvent, Events], on_agent=[UserEvents.of])
+EVENTS: Final[Feature] = Feature("events", requests=[FireEvent, Events], on_agent=[UserEvents.of])
 
 __all__ = ["EVENTS", "Event", "EventList", "Events", "FireEvent"]

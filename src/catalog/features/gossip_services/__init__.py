@@ -12,7 +12,7 @@ from catalog import Feature
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.services.queries import GossipServices
 
-GOSSIP_SERVICES: Final = Feature(
+GOSSIP_SERVICES: Final[Feature] = Feature(
     "gossip-services", requests=[GossipServices], on_agent=[GossipReplication]
 )
 

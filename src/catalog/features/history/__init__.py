@@ -23,7 +23,7 @@ from catalog.features.history.server import HistoryServer
 from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
 
-HISTORY: Final = Feature(
+HISTORY: Final[Feature] = Feature(
     "history",
     [TIMELINE],
     [RecordLeader, RecordAgent],

@@ -22,7 +22,7 @@ from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import FencingToken, KeyChange, KeyValue
 
-KV: Final = Feature(
+KV: Final[Feature] = Feature(
     "kv",
     tables=[KEY_TABLE, LOCK_DELAYS],
     commands=[

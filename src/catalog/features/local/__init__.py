@@ -22,7 +22,7 @@ from catalog.features.local.requests import (
     Report,
 )
 
-LOCAL: Final = Feature(
+LOCAL: Final[Feature] = Feature(
     "local",
     requests=[
         Register,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
@@ -31,12 +30,12 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 
-class Publishing(Part, ABC):
+class Publishing(Part):
     """A part of an earlier feature that publishes some registrations without the servers."""
 
-    @abstractmethod
     def publisher_for(self, local: LocalState) -> Publisher:
         """Return the publisher of these registrations."""
+        raise NotImplementedError
 
 
 class Registrar(Registrations):

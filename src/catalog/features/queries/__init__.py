@@ -23,7 +23,7 @@ from catalog.features.queries.values import (
     Template,
 )
 
-QUERIES: Final = Feature(
+QUERIES: Final[Feature] = Feature(
     "queries",
     [QUERY_TABLE],
     [SetQuery, DeleteQuery],

@@ -45,7 +45,7 @@ from catalog.features.services.values import (
     Weights,
 )
 
-SERVICES: Final = Feature(
+SERVICES: Final[Feature] = Feature(
     "services",
     tables=[SERVICE_TABLE],
     commands=[

@@ -18,7 +18,7 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Behaviour, Session
 
-SESSIONS: Final = Feature(
+SESSIONS: Final[Feature] = Feature(
     "sessions",
     tables=[SESSION_TABLE],
     commands=[CreateSession, DestroySession, ExpireSession],

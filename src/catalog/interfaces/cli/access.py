@@ -15,8 +15,8 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
+from catalog import HIDDEN, Access
 from catalog.features.acl.requests import (
-    Access,
     AgentToken,
     Authorize,
     Bootstrap,
@@ -37,15 +37,7 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import (
-    ANONYMOUS,
-    HIDDEN,
-    Identity,
-    Policy,
-    ResolvedToken,
-    Role,
-    Token,
-)
+from catalog.features.acl.values import ANONYMOUS, Identity, Policy, ResolvedToken, Role, Token
 from catalog.interfaces.cli.connection import LOCAL, Local
 from catalog.interfaces.cli.exit_status import Failure, sentence
 from catalog.interfaces.cli.output import Table

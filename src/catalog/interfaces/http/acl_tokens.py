@@ -9,8 +9,8 @@ from typing import Final, NoReturn
 from attrs import evolve
 from starlette.responses import Response
 
+from catalog import HIDDEN, Access
 from catalog.features.acl.requests import (
-    Access,
     AgentToken,
     Authorize,
     Bootstrap,
@@ -30,7 +30,7 @@ from catalog.features.acl.tables import (
     DeleteToken,
     SetToken,
 )
-from catalog.features.acl.values import EVERYWHERE, HIDDEN, ResolvedToken, Token
+from catalog.features.acl.values import EVERYWHERE, ResolvedToken, Token
 from catalog.interfaces.http.acl_json import (
     identities_of,
     links_of,

@@ -9,12 +9,11 @@ from uuid import uuid4
 import pytest
 import trio
 
-from catalog import connect
+from catalog import Access, connect
 from catalog.cluster.requests import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound
 from catalog.features.acl.requests import (
-    Access,
     Authorize,
     Bootstrap,
     ChangeAccess,

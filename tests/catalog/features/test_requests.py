@@ -6,6 +6,7 @@ from math import inf
 
 import pytest
 
+from catalog import Access
 from catalog.cluster.operator import (
     AddServer,
     Admission,
@@ -41,7 +42,6 @@ from catalog.cluster.requests import (
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
 from catalog.errors import ProtocolError
 from catalog.features.acl.requests import (
-    Access,
     AgentToken,
     Authorize,
     Bootstrap,
