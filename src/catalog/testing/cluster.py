@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager
 from hashlib import sha256
 from random import Random
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 from uuid import UUID
 
 import trio
@@ -45,6 +45,7 @@ RAFT: Final = quorum.Config(
 )
 """Snapshots are so frequent that a server that was away restores one."""
 
+T = TypeVar("T")
 Configure: TypeAlias = Callable[[AgentConfig], AgentConfig]
 
 
@@ -270,7 +271,7 @@ async def _keep_comparing(cluster: Cluster) -> None:
         cluster.compare()
 
 
-async def _until(find: Callable[[], Any], problem: str) -> Any:
+async def _until(find: Callable[[], T | None], problem: str) -> T:
     """Return the first true result of a function."""
     deadline = trio.current_time() + WAIT_SECONDS_MAX
     while not (found := find()):

@@ -55,8 +55,7 @@ from catalog.features.acl.requests import (
     Verdict,
 )
 from catalog.features.acl.tables import SetToken
-from catalog.features.acl.values import Identity, Policy, ResolvedToken, Token
-from catalog.features.acl.values import Role as AccessRole
+from catalog.features.acl.values import AccessRole, Identity, Policy, ResolvedToken, Token
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate

@@ -35,7 +35,7 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import Identity, Policy, ResolvedToken, Role, Token
+from catalog.features.acl.values import AccessRole, Identity, Policy, ResolvedToken, Token
 
 ACL: Final[Feature] = Feature(
     "acl",
@@ -49,6 +49,7 @@ ACL: Final[Feature] = Feature(
 
 __all__ = [
     "ACL",
+    "AccessRole",
     "AgentToken",
     "Authorize",
     "Bootstrap",
@@ -62,7 +63,6 @@ __all__ = [
     "Question",
     "ResolveToken",
     "ResolvedToken",
-    "Role",
     "Roles",
     "Rule",
     "RulesError",

@@ -26,7 +26,7 @@ from catalog import (
     request,
 )
 from catalog.features.acl.tables import AccessCommand, AccessTables
-from catalog.features.acl.values import Policy, ResolvedToken, Role, Token
+from catalog.features.acl.values import AccessRole, Policy, ResolvedToken, Token
 from catalog.limits import check_name, check_optional_name, check_text
 
 if TYPE_CHECKING:
@@ -62,12 +62,12 @@ class Policies(Query[tuple[Policy, ...]]):
 
 @request(needs=need("acl", READ))
 @frozen
-class Roles(Query[tuple[Role, ...]]):
+class Roles(Query[tuple[AccessRole, ...]]):
     """Return all roles, or the one with an ID or name."""
 
     role: str = field(default="", validator=check_optional_name)
 
-    def run(self, db: Store) -> tuple[Role, ...]:
+    def run(self, db: Store) -> tuple[AccessRole, ...]:
         """See `Query.run`."""
         return AccessTables(db).roles(self.role)
 

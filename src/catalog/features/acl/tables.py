@@ -7,7 +7,7 @@ policies and roles that were deleted since are left out when a token is resolved
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, ClassVar, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -18,9 +18,9 @@ from catalog.features.acl.values import (
     BUILT_IN,
     EVERYWHERE,
     MANAGEMENT,
+    AccessRole,
     Policy,
     ResolvedToken,
-    Role,
     Token,
 )
 from catalog.limits import (
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from catalog import Store
 
 
-Named = TypeVar("Named", Policy, Role)
+Named = TypeVar("Named", Policy, AccessRole)
 
 UNKNOWN_ACCESS: Final = "unknown token, policy or role"
 IS_BUILT_IN: Final = "built in"
@@ -54,7 +54,7 @@ def _to_subscribe(_index: str, _value: str) -> Iterable[Need]:
 
 
 POLICY_TABLE: Final = Table("acl-policies", Policy, "id", watch_needs=_to_subscribe)
-ROLE_TABLE: Final = Table("acl-roles", Role, "id", watch_needs=_to_subscribe)
+ROLE_TABLE: Final = Table("acl-roles", AccessRole, "id", watch_needs=_to_subscribe)
 TOKEN_TABLE: Final = Table(
     "acl-tokens",
     Token,
@@ -63,7 +63,12 @@ TOKEN_TABLE: Final = Table(
     watch_needs=_to_subscribe,
 )
 BOOTSTRAP_TABLE: Final = Table("acl-bootstrap", LastBootstrap, key="", watch_needs=_to_subscribe)
-ACCESS_TABLES: Final = (POLICY_TABLE, ROLE_TABLE, TOKEN_TABLE, BOOTSTRAP_TABLE)
+ACCESS_TABLES: Final[tuple[Table[Any], ...]] = (
+    POLICY_TABLE,
+    ROLE_TABLE,
+    TOKEN_TABLE,
+    BOOTSTRAP_TABLE,
+)
 
 
 @frozen
@@ -91,7 +96,7 @@ class AccessTables:
         """Return all policies by ID, or the one with this ID or name."""
         return _selected((*BUILT_IN.values(), *self._db[POLICY_TABLE].all()), wanted)
 
-    def roles(self, wanted: str = "") -> tuple[Role, ...]:
+    def roles(self, wanted: str = "") -> tuple[AccessRole, ...]:
         """Return all roles by ID, or the one with this ID or name."""
         return _selected(self._db[ROLE_TABLE].all(), wanted)
 
@@ -116,7 +121,7 @@ class AccessTables:
         """Return a token with its roles, and with all policies that are valid in a data centre."""
         roles = tuple(filter(None, map(self._db[ROLE_TABLE].get, token.roles)))
         policies: dict[str, Policy] = {}
-        linking: tuple[Token | Role, ...] = (token, *roles)
+        linking: tuple[Token | AccessRole, ...] = (token, *roles)
         for one in linking:
             linked = filter(None, map(self.policy, one.policies))
             for policy in (*linked, *(identity.policy for identity in one.identities)):
@@ -154,7 +159,7 @@ class SetPolicy(_Change):
 class SetRole(_Change):
     """Add a role, or replace the one with its ID."""
 
-    role: Role = field(validator=instance_of(Role))
+    role: AccessRole = field(validator=instance_of(AccessRole))
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
 
     def apply(self, db: Store) -> None:
@@ -277,7 +282,7 @@ def _linked(rows: tuple[Named, ...], links: tuple[str, ...], what: str) -> tuple
 
 def _check_row(rows: tuple[Named, ...], new: Named, cas: int | None) -> None:
     """Refuse a row with another index than expected, or with the name of another one."""
-    what = type(new).__name__.lower()
+    what = "policy" if isinstance(new, Policy) else "role"
     check_cas(cas, next((one for one in rows if one.id == new.id), None), f"{what} %r", new.id)
     if any(one.name == new.name and one.id != new.id for one in rows):
         raise Refuse(

@@ -142,7 +142,7 @@ def _unique(value: Any) -> tuple[Any, ...]:
 
 
 @frozen
-class Role:
+class AccessRole:
     """A named set of policies and identities, for several tokens."""
 
     id: str = field(validator=_check_id)
@@ -164,7 +164,7 @@ class Token:
     secret: str = field(repr=False, validator=_check_secret)
     description: str = field(default="", converter=clip, validator=check_text)
     policies: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
-    """See `Role.policies`."""
+    """See `AccessRole.policies`."""
     roles: tuple[str, ...] = field(default=(), converter=_unique, validator=check_names)
     """IDs, like `policies`."""
     identities: tuple[Identity, ...] = field(default=(), converter=_unique)
@@ -194,7 +194,7 @@ class ResolvedToken:
     token: Token
     policies: tuple[Policy, ...]
     """The policies that are valid here: its own, those of its roles, and those of identities."""
-    roles: tuple[Role, ...] = ()
+    roles: tuple[AccessRole, ...] = ()
 
     def visible_to(self, caller: Caller) -> ResolvedToken:
         """See `Caller.visible`."""

@@ -37,7 +37,7 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import ANONYMOUS, Identity, Policy, ResolvedToken, Role, Token
+from catalog.features.acl.values import ANONYMOUS, Identity, Policy, ResolvedToken, AccessRole, Token
 from catalog.interfaces.cli.connection import LOCAL, Local
 from catalog.interfaces.cli.exit_status import Failure, sentence
 from catalog.interfaces.cli.output import Table
@@ -263,7 +263,7 @@ async def set_role(name: str, /, *, grants: Grants = NO_GRANTS, via: Local = LOC
     async with via.connect() as client:
         known = (await client.ask(Roles(name))).value
         role_id = known[0].id if known else str(uuid4())
-        role = Role(role_id, name, grants.description, grants.policy, grants.identities)
+        role = AccessRole(role_id, name, grants.description, grants.policy, grants.identities)
         await _change(client, SetRole(role))
 
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Final
 
-from catalog.features.acl.values import Identity, Policy, Role, Token
+from catalog.features.acl.values import AccessRole, Identity, Policy, Token
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.to_json import Json
@@ -49,7 +49,7 @@ def token_json(one: Token, names: dict[str, str]) -> Json:
     return _stored(body, one) | {"CreateTime": _time(one.created)}
 
 
-def role_json(one: Role, names: dict[str, str]) -> Json:
+def role_json(one: AccessRole, names: dict[str, str]) -> Json:
     """Return a role; `names` has those of policies by ID."""
     body = {
         "ID": one.id,
@@ -70,7 +70,7 @@ def policy_json(one: Policy, *, rules: bool = True) -> Json:
     return {name: value for name, value in _stored(body, one).items() if rules or name != "Rules"}
 
 
-def _stored(body: Json, one: Token | Role | Policy) -> Json:
+def _stored(body: Json, one: Token | AccessRole | Policy) -> Json:
     """Return a body with what the registry adds."""
     digest = blake2b(json.dumps(body, sort_keys=True).encode(), digest_size=32).digest()
     return body | {

@@ -13,7 +13,7 @@ from starlette.responses import Response
 
 from catalog.features.acl.requests import Policies, Roles
 from catalog.features.acl.tables import DeletePolicy, DeleteRole, SetPolicy, SetRole
-from catalog.features.acl.values import Policy, Role
+from catalog.features.acl.values import AccessRole, Policy
 from catalog.interfaces.http.acl_json import (
     TEMPLATES,
     identities_of,
@@ -142,7 +142,7 @@ async def update_role(call: Call) -> Response:
 
 async def _set_role(call: Call, role_id: str, *, cas: int | None = None) -> Response:
     fields = await read_fields(call.request)
-    new = Role(
+    new = AccessRole(
         role_id,
         fields.text("Name"),
         fields.text("Description"),

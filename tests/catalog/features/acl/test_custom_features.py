@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from uuid import uuid4
@@ -133,17 +134,14 @@ async def grant(node, rules, policy_id=None):
 
 async def permitted(registry) -> set[str]:
     """Send everything that the feature declares; return the names of what is not denied."""
-    calls = {
-        **{kind: partial(registry.do, kind(Note("a"))) for kind in FEATURE.commands},
-        **{kind: partial(registry.ask, kind()) for kind in (*FEATURE.queries, *FEATURE.requests)},
-    }
+    commands, requests = (Add, AddForTeam), (*FEATURE.queries, *FEATURE.requests)
+    calls = {kind.__name__: partial(registry.ask, kind()) for kind in requests}
+    calls |= {kind.__name__: partial(registry.do, kind(Note("a"))) for kind in commands}
     found = set()
-    for kind, call in calls.items():
-        try:
+    for name, call in calls.items():
+        with suppress(PermissionDenied):
             await call()
-        except PermissionDenied:
-            continue
-        found.add(kind.__name__)
+            found.add(name)
     return found
 
 

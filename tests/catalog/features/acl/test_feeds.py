@@ -26,8 +26,8 @@ async def test_the_permission_for_all_features_opens_no_standard_table(autojump_
     configure = partial(evolve, acl=settings)
     async with open_cluster(*STANDARD, servers=1, clients=0, configure=configure) as cluster:
         node = cluster.nodes["s1"]
-        for command in (SetPolicy(policy), SetToken(token)):
-            assert (await node.ask(ChangeAccess(command, acl_token="root"))).ok
+        for change in (SetPolicy(policy), SetToken(token)):
+            assert (await node.ask(ChangeAccess(change, acl_token="root"))).ok
         for command in (*DATA, *STEPS["operator:write"]):
             assert (await node.ask(Write(command, acl_token="root"))).ok
 

@@ -34,7 +34,7 @@ from catalog.features.acl.requests import (
     Tokens,
 )
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
-from catalog.features.acl.values import Identity, Policy, Role, Token
+from catalog.features.acl.values import AccessRole, Identity, Policy, Token
 from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Items
 from catalog.features.local.registrar import Registrar
@@ -115,7 +115,7 @@ async def random_token(root: Catalog, model: Model, random: Random) -> str:
                 (kind, name, False, "write"),
                 *((x, "", True, "read") for x in readable),
             ]
-    role = Role(str(uuid4()), uuid4().hex, "", [one.id for one in policies[1:]], identities)
+    role = AccessRole(str(uuid4()), uuid4().hex, "", [one.id for one in policies[1:]], identities)
     token = Token(str(uuid4()), str(uuid4()), policies=[policies[0].id], roles=[role.id])
     commands: list[Any] = [*map(SetPolicy, policies), SetRole(role), SetToken(token)]
     for command in commands:
@@ -229,7 +229,7 @@ async def test_all_requests_agree_with_the_model(agents, nursery, default):
     await root.register(evolve(cases.LOCAL, id="by-gossip", checks=(), replication="gossip"))
     await root.ask(FireEvent("ev", b"event-payload"))
     await root.ask(ChangeAccess(SetPolicy(Policy(cases.OTHER, "kept"))))
-    await root.ask(ChangeAccess(SetRole(Role(cases.OTHER, "kept"))))
+    await root.ask(ChangeAccess(SetRole(AccessRole(cases.OTHER, "kept"))))
     address = await nursery.start(
         partial(serve_dns, datacenter="dc1"), agent.for_dns, "127.0.0.1:0"
     )

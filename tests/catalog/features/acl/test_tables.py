@@ -25,9 +25,9 @@ from catalog.features.acl.values import (
     ANONYMOUS,
     BUILT_IN,
     MANAGEMENT,
+    AccessRole,
     Identity,
     Policy,
-    Role,
     Token,
 )
 from catalog.store.command import Refusal
@@ -39,7 +39,7 @@ def uuid(number: int) -> str:
 
 
 POLICY = Policy(uuid(1), "ops", '{"operator": "read"}')
-ROLE = Role(uuid(2), "admins", policies=["ops"])
+ROLE = AccessRole(uuid(2), "admins", policies=["ops"])
 TOKEN = Token(uuid(3), "secret", policies=["ops"], roles=["admins"])
 
 
