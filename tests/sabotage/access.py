@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from catalog import Command, Guard
 from catalog.features.acl.authorizer import CheckedCaller
+from catalog.features.acl.control import ServerGuard
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.tables import TOKEN_TABLE
 from catalog.features.kv.values import KeyValue
@@ -86,3 +87,13 @@ def started_without_a_guard(patch):
 def tokens_open_to_subscribers(patch):
     """The table of tokens needs only the permission of a feature."""
     patch.setattr(TOKEN_TABLE, "watch_needs", None)
+
+
+@broken(Named(f"{CUSTOM}a_new_leader_decides_by_the_whole_log"))
+def decided_before_the_log_is_applied(patch):
+    """A new leader finds the permissions for a command in a state that is behind its log."""
+
+    async def nothing(_self: ServerGuard) -> None:
+        pass
+
+    patch.setattr(ServerGuard, "_catch_up", nothing)

@@ -117,7 +117,7 @@ class Authorizer:
             request = evolve_unchecked(request, push=partial(self._push, caller, request.push))
         waits = bool(request.wait_seconds and request.REPEATABLE)
         result = await (self._wait(handler, request) if waits else handler(request))
-        if waits or request.ANSWERER is Answerer.SERVER:
+        if waits or (request.REPEATABLE and request.ANSWERER is Answerer.SERVER):
             before, caller.holder = caller.holder, await self._holder(request)
             if caller.lacks(parts := request.parts(place)):
                 for part in parts:

@@ -98,6 +98,8 @@ class ServerGuard(Guard):
         self._acl = acl = config.acl
         self._authorizer = control.authorizer
         self._primary = control.primary
+        self._current_in = 0
+        """The last term in which this server led, and had applied all earlier entries."""
         self._access = AccessServer(server)
         self.resolver: Resolver = (
             control.remote
@@ -126,7 +128,15 @@ class ServerGuard(Guard):
         stale = getattr(request, "consistency", None) is Consistency.STALE
         if request.ANSWERER is Answerer.LEADER and not stale:
             self._server.check_leader()  # only the leader decides, and only once
+            await self._catch_up()
         return await self._authorizer.answer(handler, self._server, request)
+
+    async def _catch_up(self) -> None:
+        """Wait until a new leader has applied its log: permissions depend on the rows."""
+        term = self._server.raft.term
+        if term != self._current_in:
+            await self._server.barrier()
+            self._current_in = term
 
     async def run(self) -> None:
         """Maintain the tokens while this server leads."""

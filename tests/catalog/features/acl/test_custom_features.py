@@ -259,6 +259,45 @@ async def test_a_waiting_query_is_filtered_by_the_later_permissions(autojump_clo
         assert await reader.read(Names(after=index)) == ("a",)
 
 
+async def test_a_new_leader_decides_by_the_whole_log(autojump_clock):
+    """After a restart it leads before it has applied its log, so rows seem not to exist."""
+
+    @frozen
+    class Delete(Command[None]):
+        def needs(self, db: Store) -> Iterable[Need]:
+            return [Need("notes", WRITE, note.team) for note in db[NOTES].all()]
+
+        def apply(self, db: Store) -> None:
+            db[NOTES].delete("a")
+
+    denied = []
+
+    async def intrude(node) -> None:
+        if not started.is_set():
+            return
+        while node.raft is None or not node.raft.is_leader:  # noqa: ASYNC110 - there is no event
+            await trio.sleep(0.0005)
+        with pytest.raises(PermissionDenied):
+            await node.do(Delete())
+        denied.append(node.name)
+
+    started, feature = trio.Event(), Feature("notes", [NOTES], [Add, Delete])
+    settings = partial(evolve, acl=DENY)
+    async with open_cluster(
+        ACL, feature, clients=0, configure=settings, application=intrude
+    ) as cluster:
+        await cluster.nodes["s1"].with_token(ROOT).do(Add(Note("a", "red")))
+        started.set()
+        for name in ("s1", "s2", "s3"):
+            await cluster.crash(name)
+        for name in ("s1", "s2", "s3"):
+            cluster.start_soon(name)
+        await cluster.settle()
+        await trio.sleep(1)
+
+    assert denied
+
+
 async def test_a_node_without_the_feature_refuses_to_start():
     """It would check nothing, although its settings say so."""
     config = AgentConfig("s1", server=True, bootstrap_expect=1, bind="127.0.0.1:0", acl=DENY)
