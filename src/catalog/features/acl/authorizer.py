@@ -97,12 +97,13 @@ class Authorizer:
     async def answer(self, handler: Handler, place: Place, request: Request[Any]) -> Any:
         """Answer a request as far as its sender may ask for it; else raise `PermissionDenied`."""
         caller = await self.caller(request)
-        parts = request.parts(place)
+        parts, asked = request.parts(place), evolve_unchecked(request, caller=caller)
         if caller.lacks(parts):  # the permission may just have been granted
             caller.holder = await self._holder(request, fresh=True)
             parts = request.parts(place)
+        elif not self.audit.enabled:
+            return await self._execute(handler, place, caller, asked)
         denials = [caller.denial(*part) for part in parts]
-        asked = evolve_unchecked(request, caller=caller)
         if any(denials):
             return await asked.answer_denied(
                 denials, partial(self._execute, handler, place, caller)
