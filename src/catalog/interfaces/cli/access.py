@@ -37,7 +37,14 @@ from catalog.features.acl.tables import (
     SetRole,
     SetToken,
 )
-from catalog.features.acl.values import ANONYMOUS, Identity, Policy, ResolvedToken, AccessRole, Token
+from catalog.features.acl.values import (
+    ANONYMOUS,
+    AccessRole,
+    Identity,
+    Policy,
+    ResolvedToken,
+    Token,
+)
 from catalog.interfaces.cli.connection import LOCAL, Local
 from catalog.interfaces.cli.exit_status import Failure, sentence
 from catalog.interfaces.cli.output import Table
