@@ -20,6 +20,7 @@ BENCHMARKS = {
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
+    "balancer": "the load balancer: its cost in httpx, and its latency beside round robin",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
     "report": "all Raft cluster benchmarks, as one page with plots",

@@ -1,15 +1,15 @@
-"""An asyncio web application that registers itself, calls its other instances and elects a leader.
+"""An asyncio web application that registers itself, calls its own service and elects a leader.
 
     python examples/web_shop.py                 an agent and two instances in this process
     python examples/web_shop.py ann 10.0.0.11:9000 10.0.0.11:8300 ca.pem shop.pem shop.key
 
 The second form runs one instance until SIGTERM. Its arguments are a name, its own address, that of
 the agent on its machine, and the TLS files if the agent has TLS. CATALOG_TOKEN may hold an access
-token. Try `curl 10.0.0.11:9000/others` and `/leader`. It needs the extras `http` and `checks`.
+token. Try `curl 10.0.0.11:9000/any` and `/leader`. It needs Starlette, uvicorn and httpx.
 
 Prints:
     ann leads
-    ann calls the others: hello from bob
+    ann calls the service: hello from bob
     ann stops
     bob leads
 """
@@ -18,47 +18,45 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import sys
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import httpx
-from hypercorn import Config
-from hypercorn.asyncio import serve
+import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse
 from starlette.routing import Route
 
 from catalog import AgentConfig, CatalogError, HttpCheck, Service, Trust, aio
+from catalog.balancer import Balancers, Registered
+from catalog.balancer.httpx import AsyncTransport
 
 
-def shop(name: str, host: str, port: int, agent: str, trust: Trust | None) -> Any:
+def shop(name: str, host: str, port: int, agent: str, trust: Trust | None = None) -> Registered:
     """Return the application. FastAPI takes the same `lifespan`."""
-    check = HttpCheck(
-        f"http://{host}:{port}/hello", id=f"shop-{name}", interval=1, deregister_critical_after=600
-    )
+    check = HttpCheck(f"http://{host}:{port}/hello", id=f"shop-{name}", interval=1)
     service = Service("shop", id=name, address=host, port=port, checks=[check])
     token = os.environ.get("CATALOG_TOKEN", "")
 
     @asynccontextmanager
     async def lifespan(_app: Starlette) -> AsyncIterator[dict[str, Any]]:
-        async with (
-            aio.connect(agent, trust=trust, token=token, wait=True) as registry,
-            registry.registered(service),
-            registry.subscribe("shop") as shops,
-            httpx.AsyncClient(timeout=2, trust_env=False) as http,
-            asyncio.TaskGroup() as tasks,
-        ):
-            election = tasks.create_task(campaign(registry, name, check.id))
-            yield {"name": name, "registry": registry, "shops": shops, "http": http}
-            election.cancel()
+        with Balancers(agent, trust=trust) as balancers:
+            async with (
+                aio.connect(agent, trust=trust, token=token, wait=True) as registry,
+                httpx.AsyncClient(transport=AsyncTransport(balancers)) as http,
+                asyncio.TaskGroup() as tasks,
+            ):
+                election = tasks.create_task(campaign(registry, name, check.id))
+                yield {"name": name, "registry": registry, "http": http}
+                election.cancel()
 
-    routes = [Route("/hello", hello), Route("/others", others), Route("/leader", leader)]
-    return Starlette(routes=routes, lifespan=lifespan)
+    routes = [Route("/hello", hello), Route("/any", call_any), Route("/leader", leader)]
+    app = Starlette(routes=routes, lifespan=lifespan)
+    return Registered(app, service, agent=agent, trust=trust)
 
 
 async def campaign(registry: aio.Catalog, name: str, check_id: str) -> None:
@@ -84,16 +82,9 @@ async def hello(request: Request) -> PlainTextResponse:
     return PlainTextResponse(f"hello from {request.state.name}\n")
 
 
-async def others(request: Request) -> PlainTextResponse:
-    """Call the other healthy instances. The view is a local copy: it needs no server."""
-    view = await request.state.shops.view
-    answers = []
-    for one in view.select(healthy=True).instances:
-        if one.service.id != request.state.name:
-            with suppress(httpx.TransportError):  # it has failed, and its check will notice
-                url = f"http://{one.address}:{one.service.port}/hello"
-                answers.append((await request.state.http.get(url)).text)
-    return PlainTextResponse("".join(answers))
+async def call_any(request: Request) -> PlainTextResponse:
+    """Call any healthy instance. If one has failed, the load balancer tries another."""
+    return PlainTextResponse((await request.state.http.get("http://shop/hello")).text)
 
 
 async def leader(request: Request) -> PlainTextResponse:
@@ -101,27 +92,23 @@ async def leader(request: Request) -> PlainTextResponse:
     return PlainTextResponse((await request.state.registry.leader("shop/leader") or b"") + b"\n")
 
 
-@asynccontextmanager
-async def running(name: str, address: str, agent: str, *tls: str) -> AsyncIterator[str]:
-    """Serve one instance during the block; yield its URL."""
-    host, _, wanted = address.rpartition(":")
-    listener = socket.create_server((host, int(wanted)))
-    port = listener.getsockname()[1]
-    config = Config.from_mapping(bind=f"fd://{listener.detach()}", loglevel="warning")
-    app, stop = shop(name, host, port, agent, Trust(*tls) if tls else None), asyncio.Event()
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(serve(app, config, shutdown_trigger=stop.wait))
-        yield f"http://{host}:{port}"
-        stop.set()
-
-
-async def run_one(*arguments: str) -> None:
+def run_one(name: str, address: str, agent: str, *tls: str) -> None:
     """Serve one instance until SIGTERM or SIGINT."""
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with running(*arguments):
-        await stop.wait()
+    host, _, port = address.rpartition(":")
+    app = shop(name, host, int(port), agent, Trust(*tls) if tls else None)
+    uvicorn.run(app, host=host, port=int(port))
+
+
+@asynccontextmanager
+async def running(name: str, agent: str) -> AsyncIterator[str]:
+    """Serve one instance on a free port during the block; yield its URL."""
+    listener = socket.create_server(("127.0.0.1", 0))
+    host, port = listener.getsockname()
+    server = uvicorn.Server(uvicorn.Config(shop(name, host, port, agent), log_level="warning"))
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(server.serve([listener]))
+        yield f"http://{host}:{port}"
+        server.should_exit = True
 
 
 async def poll(url: str, wanted: str) -> str:
@@ -140,13 +127,16 @@ async def demonstrate() -> None:
         aio.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent,
         AsyncExitStack() as last,
     ):
-        async with running("ann", "127.0.0.1:0", agent.address) as ann:
+        async with running("ann", agent.address) as ann:
             await poll(f"{ann}/leader", "ann")
-            bob = await last.enter_async_context(running("bob", "127.0.0.1:0", agent.address))
-            print("ann calls the others:", await poll(f"{ann}/others", "bob"))
+            bob = await last.enter_async_context(running("bob", agent.address))
+            print("ann calls the service:", await poll(f"{ann}/any", "bob"))
             print("ann stops")
         await poll(f"{bob}/leader", "bob")
 
 
 if __name__ == "__main__":
-    asyncio.run(run_one(*sys.argv[1:]) if sys.argv[1:] else demonstrate())
+    if sys.argv[1:]:
+        run_one(*sys.argv[1:])
+    else:
+        asyncio.run(demonstrate())

@@ -2,6 +2,8 @@
 
 PORT = 8300
 """The port of an agent, unless its settings name another one."""
+DEFAULT_AGENT = f"127.0.0.1:{PORT}"
+"""The address at which programs look for their agent."""
 PORT_WAN = 8302
 """The port of a server for other data centres, as in Consul."""
 JOIN_SECONDS = 30.0

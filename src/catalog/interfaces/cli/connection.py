@@ -20,13 +20,12 @@ from cyclopts import Parameter
 
 import catalog
 from catalog.cluster.requests import Info
-from catalog.config import PORT
+from catalog.config import DEFAULT_AGENT
 from catalog.interfaces.cli.exit_status import NO_AGENT, USAGE, Failure, sentence
 from catalog.interfaces.cli.output import Table, print_json, print_text
 from catalog.interfaces.cli.parameters import Address
 from quorumkit.errors import first_error
 
-DEFAULT_AGENT: Final = f"127.0.0.1:{PORT}"
 AGENT_VARIABLE: Final = "CATALOG_AGENT"
 CONFIG_VARIABLE: Final = "CATALOG_CONFIG"
 TOKEN_VARIABLE: Final = "CATALOG_TOKEN"  # noqa: S105 - the name of a variable

@@ -14,10 +14,9 @@ from attrs import define, evolve, field, fields, frozen
 from cyclopts import Parameter
 
 import catalog
-from catalog.config import JOIN_SECONDS
+from catalog.config import DEFAULT_AGENT, JOIN_SECONDS
 from catalog.interfaces.cli.app import version_line
 from catalog.interfaces.cli.config_file import Settings, load_settings
-from catalog.interfaces.cli.connection import DEFAULT_AGENT
 from catalog.interfaces.cli.exit_status import (
     DONE,
     FAILED,

@@ -11,7 +11,8 @@ from attrs import define, field
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import ConsumerReport, Scene
 
-__all__ = ["ConsumerMonitor"]
+RATE_SECONDS = 0.5
+"""The time over which the rate of calls is measured."""
 
 
 @define(eq=False)
@@ -19,15 +20,13 @@ class ConsumerMonitor:
     """The consumer's reported state, kept up to date by `listen`."""
 
     report: ConsumerReport
-    lists: list[tuple[int, frozenset[str]]] = field(factory=list)
-    """Every list it saw, with the index it was from."""
     _news: trio.Event = field(factory=trio.Event)
     _last: tuple[float, int] | None = None
 
     @property
     def sees(self) -> frozenset[str]:
         """The healthy providers on its list."""
-        return self.lists[-1][1] if self.lists else frozenset()
+        return frozenset(self.report.providers)
 
     async def listen(self, consumer: Child) -> None:
         """Read what the consumer prints, until it ends."""
@@ -38,15 +37,20 @@ class ConsumerMonitor:
 
     def take(self, said: dict[str, Any], *, now: float) -> None:
         """Note one line."""
-        if "list" in said:
-            self.lists.append((said["index"], frozenset(said["list"])))
-            self.report.providers = tuple(said["list"])
-            return
-        if self._last is not None and now > self._last[0]:
-            self.report.rate = (said["calls"] - self._last[1]) / (now - self._last[0])
-        self._last = (now, said["calls"])
-        self.report.calls, self.report.wrong = said["calls"], said["wrong"]
-        self.report.errors = said["errors"]
+        report = self.report
+        report.providers, report.ejected = tuple(said["providers"]), tuple(said["ejected"])
+        report.calls, report.wrong, report.failed = said["calls"], said["wrong"], said["failed"]
+        report.errors |= said["errors"]
+        if self._last is None:
+            self._last = (now, report.calls)
+        elif now >= self._last[0] + RATE_SECONDS:
+            report.rate = (report.calls - self._last[1]) / (now - self._last[0])
+            self._last = (now, report.calls)
+
+    async def wait_unused(self, names: frozenset[str]) -> None:
+        """Wait until these providers get no calls, except probes."""
+        while (names & self.sees).difference(self.report.ejected):
+            await self._news.wait()
 
     async def wait_list(self, *, has: frozenset[str], lacks: frozenset[str] = frozenset()) -> None:
         """Wait until the list has some providers and lacks others."""
@@ -70,15 +74,11 @@ class ConsumerMonitor:
         """
         report, summary = self.report, scene.summary
         summary.consumer_calls, summary.consumer_errors = report.calls, sum(report.errors.values())
+        summary.failed_calls = report.failed
         blamed = sorted(set(report.errors) & blameless)
         scene.check(report.wrong == 0, f"{report.wrong} answers of providers were wrong")
+        scene.check(report.failed == 0, f"{report.failed} calls were answered by no provider")
         scene.check(not blamed, f"calls to {', '.join(blamed)}, which were running, failed")
         scene.check(
             self.sees == sees, f"the consumer's list is {sorted(self.sees)}, not {sorted(sees)}"
         )
-        scene.check(not self.went_back(), "the consumer saw an older list after a newer one")
-
-    def went_back(self) -> bool:
-        """True if the consumer saw an older list after a newer one."""
-        indexes = [index for index, _ in self.lists]
-        return indexes != sorted(indexes)

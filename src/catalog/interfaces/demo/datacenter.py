@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from uuid import uuid4
-
 import trio
 from attrs import define, field
 
 import catalog
-from catalog import Write
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer
 from catalog.interfaces.demo.processes import Child, Supervisor
@@ -68,13 +62,6 @@ class Datacenter:
         """End them all with SIGKILL."""
         for child in self.providers.values():
             child.kill()
-
-    async def keep_query(self, others: Iterable[Datacenter]) -> None:
-        """Create a prepared query for providers, with failover to the other data centres."""
-        failover = Failover(datacenters=[other.name for other in others])
-        service = QueryService("words", failover)
-        async with catalog.connect(self.address) as client:
-            await client.ask(Write(SetQuery(PreparedQuery(str(uuid4()), service, "words"))))
 
     async def wait_offered(self) -> None:
         """Wait until all its providers are healthy."""

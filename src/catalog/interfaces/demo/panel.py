@@ -117,7 +117,8 @@ def _work(scene: Scene) -> Table:
     errors = sum(consumer.errors.values())
     lines.add_row(
         "",
-        f"{consumer.rate:.0f} calls/s, {consumer.calls:,} answered, {errors} failed and repeated",
+        f"{consumer.rate:.0f} calls/s, {consumer.calls:,} answered, "
+        f"{errors} repeated, {consumer.failed} failed",
     )
     for name, ledger in scene.ledgers.items():
         lines.add_row(

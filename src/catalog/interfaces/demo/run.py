@@ -126,6 +126,7 @@ def verdict(summary: Summary, keep: Path | None) -> list[str]:
     elif summary.ok:
         count, seconds = summary.acknowledged_writes, summary.seconds
         lines = ["", f"ok: {count:,} writes acknowledged, none lost, in {seconds:.0f} s"]
+        lines.append(f"    {summary.failed_calls} of {summary.consumer_calls:,} calls failed")
         lines += [
             f"    {what:<17} {then:6.2f} s until {end}"
             for what, then, end in (

@@ -31,11 +31,16 @@ class ConsumerReport:
     """The consumer's latest counters."""
 
     providers: tuple[str, ...] = ()
+    """Those that the registry reports as healthy."""
+    ejected: tuple[str, ...] = ()
+    """Those that the load balancer has ejected."""
     calls: int = 0
     wrong: int = 0
+    failed: int = 0
     errors: dict[str, int] = field(factory=dict)
+    """The failed attempts by provider, which were repeated on another one."""
     rate: float = 0.0
-    """Calls per second, between the last two reports."""
+    """Calls per second."""
 
 
 @define
@@ -65,9 +70,9 @@ class Summary:
     lost_writes: int | None = None
     """Acknowledged writes that were missing at the end; None if the check did not run."""
     provider_removed_s: float | None = None
-    """Seconds from killing a provider until it had left the consumer's list."""
+    """Seconds from killing a provider until the consumer had stopped calling it."""
     node_removed_s: float | None = None
-    """Seconds from killing the client agent's node until its services had left the list."""
+    """Seconds from killing the client agent's node until the consumer had stopped calling it."""
     catch_up_s: float | None = None
     """Seconds from restarting the old leader until it had caught up."""
     wan_failover_s: float | None = None
@@ -85,6 +90,9 @@ class Summary:
     instances."""
     consumer_calls: int = 0
     consumer_errors: int = 0
+    """Attempts that failed, and were repeated on another provider."""
+    failed_calls: int = 0
+    """Calls of the consumer that no provider answered."""
     seconds: float = 0.0
     failed: list[str] = field(factory=list)
     """The checks that failed, as sentences."""

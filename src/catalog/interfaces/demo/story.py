@@ -185,12 +185,17 @@ class Story:
         async def gone() -> None:
             await self.monitor.wait_list(has=staying, lacks=frozenset(names))
 
-        took = await self.scene.within(
-            limit, gone, f"{who} was killed and did not leave the consumer's list"
+        killed = trio.current_time()
+        unused = await self.scene.within(
+            limit, lambda: self.monitor.wait_unused(frozenset(names)), f"{who} still got calls"
         )
-        if took is not None:
-            self.scene.tell(f"{who} left the consumer's list after {took:.2f} s", "good")
-        return took
+        if unused is not None:
+            self.scene.tell(f"the consumer stopped calling {who} after {unused:.2f} s", "good")
+        failure = f"{who} was killed and did not leave the consumer's list"
+        if await self.scene.within(limit, gone, failure) is not None:
+            took = trio.current_time() - killed
+            self.scene.tell(f"the registry reported it after {took:.2f} s", "good")
+        return unused
 
     # Restart and final checks.
 

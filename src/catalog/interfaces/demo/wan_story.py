@@ -15,13 +15,14 @@ from attrs import define, field
 import catalog
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
-from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
+from catalog.interfaces.demo.datacenter import start_datacenters
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.load import start_writers, stop_writers
 from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
+from catalog.wan.requests import Datacenter
 
 __all__ = ["WanStory", "links_between"]
 
@@ -121,16 +122,15 @@ class WanStory:
         raise Failure(f"the data centres did not come together within {START_SECONDS:.0f} s")
 
     async def _start_services(self) -> None:
-        scene, (here, *others) = self.scene, self.places
+        scene, here = self.scene, self.places[0]
         for place in self.places:
             for number in range(1, PROVIDERS + 1):
                 await place.offer(number)
-        await here.keep_query(others)
         await here.site.publish(CONSUMER_HOST)
         consumer = self.supervisor.start(
             "consumer",
             "catalog.interfaces.demo.consumer",
-            *("--agent", here.address, "--query", "words"),
+            *("--agent", here.address),
             *("--host", here.site.host(CONSUMER_HOST)),
             piped=True,
         )
@@ -167,7 +167,7 @@ class WanStory:
         here.kill_providers()
 
         async def answered() -> None:
-            await monitor.wait_list(has=nearest.offers, lacks=here.offers)
+            await monitor.wait_unused(here.offers)
             await monitor.wait_calls(1)
 
         took = await scene.within(
@@ -176,6 +176,11 @@ class WanStory:
         if took is not None:
             scene.summary.wan_failover_s = took
             scene.tell(f"{', '.join(nearest.providers)} answered after {took:.2f} s", "good")
+        await scene.within(
+            RECOVER_SECONDS,
+            lambda: monitor.wait_list(has=nearest.offers, lacks=here.offers),
+            f"the providers of {here.name} did not leave the consumer's list",
+        )
         await self._call_on("by another data centre")
 
     async def _call_on(self, when: str) -> None:

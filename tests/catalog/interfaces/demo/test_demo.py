@@ -77,6 +77,7 @@ def summary_of(
         assert summary["lost_writes"] == 0
         assert summary["acknowledged_writes"] > 0
         assert summary["consumer_calls"] > 0
+        assert summary["failed_calls"] == 0
         assert list(tmp_path.iterdir()) == []
         assert children_of(process.pid) == {}
         return summary

@@ -8,12 +8,12 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 import trio
 import trio.testing
 
-from catalog.features.services.values import Instance, Node, Service
-from catalog.interfaces.demo.consumer import Consumer, post, texts
+from catalog.interfaces.demo.consumer import Counts, texts
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.load import Ledger, value_of
 from catalog.interfaces.demo.provider import BODY_BYTES_MAX, WordServer, count_words
@@ -32,12 +32,6 @@ def server() -> Iterator[WordServer]:
         thread.join()
 
 
-def instance(port: int, id: str = "words-1") -> Instance:
-    """A healthy provider."""
-    node = Node("n1", "127.0.0.1")
-    return Instance(node, Service("words", id=id, port=port), None, (), 1, 1)
-
-
 def test_words_are_counted_without_regard_to_case() -> None:
     """Digits, underscores and marks are not letters."""
     expected = {"words": 6, "distinct": 3, "favourite": "the"}
@@ -54,7 +48,14 @@ def test_a_provider_counts_what_it_is_sent(server: WordServer) -> None:
     """The answer over HTTP is the same as our own count, and says who counted."""
     expected = {"provider": "words-1", **count_words("to be or not to be")}
 
-    assert expected == post(server.address, "to be or not to be", "127.0.0.1")
+    assert (
+        expected
+        == httpx.post(
+            f"http://127.0.0.1:{server.address[1]}/count",
+            content="to be or not to be",
+            trust_env=False,
+        ).json()
+    )
 
 
 @pytest.mark.parametrize(
@@ -84,26 +85,17 @@ def test_a_provider_answers_everything(
     assert ("error" in body) == (status != 200)
 
 
-async def test_a_consumer_counts_right_answers_wrong_ones_and_failures(server: WordServer) -> None:
-    """A provider that is gone costs an error under its name; nothing is raised."""
-    consumer = Consumer()
-    text = "one two"
-    gone = instance(1, id="gone")
+async def test_a_consumer_counts_right_answers_wrong_ones_and_failures() -> None:
+    """A call that no provider answers is counted; nothing is raised."""
+    answers = [httpx.Response(200, json=count_words(text)) for text in ("a b", "c")]
+    answers.append(httpx.Response(503))
+    counts = Counts()
 
-    assert await consumer.call(instance(server.address[1]), text, dict(count_words(text)))
-    assert await consumer.call(instance(server.address[1]), text, dict(count_words("three")))
-    assert not await consumer.call(gone, text, dict(count_words(text)))
+    async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: answers.pop(0))) as client:
+        for _ in range(3):
+            await counts.call(client, "a b", dict(count_words("a b")))
 
-    assert (1, 1, {"gone": 1}) == (consumer.calls, consumer.wrong, dict(consumer.errors))
-
-
-async def test_a_consumer_takes_providers_in_turn() -> None:
-    """Every provider gets calls."""
-    consumer = Consumer(healthy=(instance(1, "a"), instance(2, "b")))
-
-    chosen = [(await consumer.choose()).service.id for _ in range(4)]
-
-    assert sorted(chosen) == ["a", "a", "b", "b"]
+    assert Counts(calls=1, wrong=1, failed=1) == counts
 
 
 def test_there_are_real_texts_to_count() -> None:
@@ -132,48 +124,38 @@ def test_values_differ_from_key_to_key() -> None:
     assert len({value_of(f"demo/w0/{number}") for number in range(100)}) == 100
 
 
+def said(providers: str, **changes: object) -> dict[str, object]:
+    """A line of the consumer; each letter is a provider."""
+    counts = {"calls": 9, "wrong": 0, "failed": 0, "errors": {}}
+    return {"providers": list(providers), "ejected": [], **counts, **changes}
+
+
 async def test_a_monitor_knows_the_list_and_the_counts() -> None:
-    """It keeps the latest list and counts, and computes the rate from the last two reports."""
+    """It keeps the latest list and counts, and computes the rate from two reports."""
     monitor = ConsumerMonitor(ConsumerReport())
-    counts = {"wrong": 0, "errors": {"a": 1}}
-    monitor.take({"list": ["a", "b"], "index": 4}, now=0.0)
-    monitor.take({"calls": 10, **counts}, now=1.0)
-    monitor.take({"calls": 30, **counts}, now=3.0)
-    monitor.take({"list": ["b"], "index": 7}, now=3.0)
+    monitor.take(said("ab", calls=10, ejected=["a"], errors={"a": 1}), now=1.0)
+    await monitor.wait_unused(frozenset("a"))
+    monitor.take(said("b", calls=30), now=3.0)
 
     await monitor.wait_list(has=frozenset("b"), lacks=frozenset("a"))
-    assert frozenset("b") == monitor.sees
-    assert (30, 10.0, {"a": 1}) == (
-        monitor.report.calls,
-        monitor.report.rate,
-        monitor.report.errors,
-    )
-    assert not monitor.went_back()
-
-
-def test_a_monitor_notices_an_older_list() -> None:
-    """A later list with a smaller index is what a consumer must never see."""
-    monitor = ConsumerMonitor(ConsumerReport())
-    monitor.take({"list": [], "index": 7}, now=0.0)
-    monitor.take({"list": [], "index": 4}, now=1.0)
-
-    assert monitor.went_back()
+    report = monitor.report
+    assert (30, 10.0, {"a": 1}) == (report.calls, report.rate, report.errors)
 
 
 async def test_a_monitor_reports_unexpected_errors() -> None:
-    """It reports failed calls to live providers, wrong answers and a wrong provider list."""
+    """It reports failed calls, errors of live providers, wrong answers and a wrong list."""
     scene = Scene()
     monitor = ConsumerMonitor(scene.consumer)
-    monitor.take({"list": ["a"], "index": 4}, now=0.0)
-    monitor.take({"calls": 9, "wrong": 0, "errors": {"killed": 3}}, now=1.0)
+    monitor.take(said("a", errors={"killed": 3}), now=1.0)
     monitor.check(scene, sees=frozenset("a"), blameless=frozenset("a"))
     assert scene.summary.failed == []
     assert (9, 3) == (scene.summary.consumer_calls, scene.summary.consumer_errors)
 
-    monitor.take({"calls": 9, "wrong": 1, "errors": {"a": 1}}, now=2.0)
+    monitor.take(said("a", wrong=1, failed=2, errors={"a": 1}), now=2.0)
     monitor.check(scene, sees=frozenset("b"), blameless=frozenset("a"))
     assert scene.summary.failed == [
         "1 answers of providers were wrong",
+        "2 calls were answered by no provider",
         "calls to a, which were running, failed",
         "the consumer's list is ['a'], not ['b']",
     ]

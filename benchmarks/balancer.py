@@ -1,0 +1,115 @@
+"""The load balancer: its cost beside a direct request, and its latency beside round robin.
+
+    python -m benchmarks balancer [--quick] [--json]
+
+Five providers run in another process. For the cost they answer at once, and the CPU time of this
+process is counted. For the latency four of them take 10 ms and one takes 100 ms.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import multiprocessing
+import socket
+import statistics
+import time
+from contextlib import suppress
+
+import httpx
+
+from catalog import AgentConfig, Service, blocking
+from catalog.balancer import BalancerConfig, Balancers
+from catalog.balancer.httpx import AsyncTransport, Transport
+
+DELAYS = (0.1, 0.01, 0.01, 0.01, 0.01)
+CALLERS = 8
+
+
+def provide(listeners: list[socket.socket]) -> None:
+    async def serve(listener: socket.socket, delay: float) -> None:
+        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            with suppress(asyncio.IncompleteReadError, ConnectionError):
+                while True:
+                    if b"/slow" in await reader.readuntil(b"\r\n\r\n"):
+                        await asyncio.sleep(delay)
+                    writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+            writer.close()
+
+        await (await asyncio.start_server(answer, sock=listener)).serve_forever()
+
+    async def serve_all() -> None:
+        await asyncio.gather(*map(serve, listeners, DELAYS))
+
+    asyncio.run(serve_all())
+
+
+def cpu_seconds(client: httpx.Client, urls: list[str], count: int) -> float:
+    began = time.process_time()
+    for number in range(count):
+        client.get(urls[number % len(urls)]).raise_for_status()
+    return (time.process_time() - began) / count
+
+
+def cost(agent: str, ports: list[int], rounds: int, count: int) -> dict[str, float]:
+    """Return the medians of alternating rounds; both clients keep five connections."""
+    urls = [f"http://127.0.0.1:{port}/" for port in ports]
+    with (
+        Balancers(agent) as balancers,
+        httpx.Client(transport=Transport(balancers)) as balanced,
+        httpx.Client(transport=httpx.HTTPTransport()) as direct,
+    ):
+        pairs = [
+            (cpu_seconds(balanced, ["http://web/"], count), cpu_seconds(direct, urls, count))
+            for _ in range(rounds)
+        ]
+    ours, theirs = map(statistics.median, zip(*pairs, strict=True))
+    return {"balanced_us": 1e6 * ours, "direct_us": 1e6 * theirs, "cost_ratio": ours / theirs}
+
+
+async def mean_latency(agent: str, config: BalancerConfig, count: int) -> float:
+    latencies = []
+
+    async def call() -> None:
+        for _ in range(count):
+            began = time.perf_counter()
+            (await client.get("http://web/slow")).raise_for_status()
+            latencies.append(time.perf_counter() - began)
+
+    with Balancers(agent, config=config) as balancers:
+        async with httpx.AsyncClient(transport=AsyncTransport(balancers)) as client:
+            await client.get("http://web/")
+            await asyncio.gather(*(call() for _ in range(CALLERS)))
+    return 1e3 * statistics.mean(latencies)
+
+
+def measure(*, quick: bool) -> dict[str, float]:
+    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in DELAYS]
+    ports = [one.getsockname()[1] for one in listeners]
+    context = multiprocessing.get_context("spawn")
+    context.Process(target=provide, args=[listeners], daemon=True).start()
+    for listener in listeners:
+        listener.close()
+    with blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent:
+        for port in ports:
+            agent.register(Service("web", id=f"web-{port}", port=port))
+        found = cost(agent.address, ports, *((1, 20) if quick else (15, 300)))
+        for policy in ("least_loaded", "round_robin"):
+            run = mean_latency(agent.address, BalancerConfig(policy=policy), 5 if quick else 150)
+            found[f"{policy}_ms"] = asyncio.run(run)
+    return found | {"latency_ratio": found["least_loaded_ms"] / found["round_robin_ms"]}
+
+
+def main(arguments: list[str]) -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="only check that it runs")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    found = measure(quick=options.quick)
+    text = (
+        "CPU time of a request: {balanced_us:.0f} µs balanced, {direct_us:.0f} µs direct: "
+        "{cost_ratio:.2f}x\nmean latency with one slow instance of five: {least_loaded_ms:.1f} ms, "
+        "round robin {round_robin_ms:.1f} ms: {latency_ratio:.2f}x"
+    )
+    print(json.dumps(found) if options.json else text.format(**found))

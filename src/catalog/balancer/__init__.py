@@ -1,0 +1,30 @@
+"""Calling services: a client-side load balancer, and the registration of web applications.
+
+    http = httpx.Client(transport=catalog.balancer.httpx.Transport(Balancers()))
+    http.get("http://web/")
+
+    pool        the rules: choice, ejection and retries; sans-IO
+    balancer    one service's pool for threads, trio and asyncio
+    discovery   keeps the balancers up to date from the registry
+    httpx, requests, aiohttp    adapters; each imports its library
+    asgi        registers an ASGI application while it runs
+
+See docs/calling.md.
+"""
+
+from catalog.balancer.asgi import Registered
+from catalog.balancer.balancer import Balancer, Pick
+from catalog.balancer.discovery import Balancers
+from catalog.balancer.pool import BalancerConfig, Endpoint, EndpointStatistics, NoInstance, Pool
+
+__all__ = [
+    "Balancer",
+    "BalancerConfig",
+    "Balancers",
+    "Endpoint",
+    "EndpointStatistics",
+    "NoInstance",
+    "Pick",
+    "Pool",
+    "Registered",
+]

@@ -1,0 +1,183 @@
+"""Registers an ASGI application while it runs: `app = Registered(app, Service("web", port=80))`.
+
+ASGI tells an application about the shutdown only after the server has closed its port. Consumers
+must stop calling before that, so this module takes over SIGTERM from the server, leaves the
+registry, and then passes the signal on.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import threading
+from collections.abc import Awaitable, Callable, MutableMapping
+from contextlib import suppress
+from itertools import count
+from types import FrameType
+from typing import Any, Final, TypeAlias
+
+import trio
+from attrs import evolve
+
+import catalog
+from catalog.balancer.connection import AgentAccess, Background
+
+log = logging.getLogger("catalog")
+
+Message: TypeAlias = MutableMapping[str, Any]
+Receive: TypeAlias = Callable[[], Awaitable[Message]]
+Send: TypeAlias = Callable[[Message], Awaitable[None]]
+Application: TypeAlias = Callable[[Message, Receive, Send], Awaitable[None]]
+
+TTL_SECONDS: Final = 10.0
+REMOVE_SECONDS: Final = 60.0
+"""An instance without heartbeats becomes critical after the first time, and is removed after the
+second one."""
+PORT_POLL_SECONDS: Final = 0.05
+PORT_POLLS_SILENT: Final = 100
+"""After this many attempts a closed port is logged: its number is probably wrong."""
+
+
+class Registered:
+    """An ASGI application that is registered from its startup until its shutdown.
+
+    The instance is registered as soon as its port accepts connections, also if the agent starts
+    later. Several workers of one server hold the registration together, until the last one ends.
+    It needs the lifespan protocol of the server, which `app` itself need not support.
+
+    Args:
+        app: the application.
+        service: its name and port. The default ID is `NAME-PORT`. Without checks it gets a TTL
+            check; all TTL checks get heartbeats.
+        agent: `host:port` of this machine's agent; by default `$CATALOG_AGENT`, else
+            `127.0.0.1:8300`.
+        trust: the certificates for TLS to the agent.
+        token: an access token; by default `$CATALOG_TOKEN`.
+        drain: the seconds after SIGTERM and the deregistration for which the server still accepts
+            requests, until all consumers have noticed. A second SIGTERM ends this time.
+
+    Raises:
+        ValueError: the service has no port.
+
+    """
+
+    def __init__(
+        self,
+        app: Any,
+        service: catalog.Service,
+        *,
+        agent: str | None = None,
+        trust: catalog.Trust | None = None,
+        token: str | None = None,
+        drain: float = 1.0,
+    ) -> None:
+        if not service.port:
+            raise ValueError(f"service {service.name!r} needs the port at which the server listens")
+        if service.id == service.name:
+            service = evolve(service, id=f"{service.name}-{service.port}")
+        if not service.checks:
+            check = catalog.TtlCheck(
+                TTL_SECONDS, status=catalog.Status.PASSING, deregister_critical_after=REMOVE_SECONDS
+            )
+            service = evolve(service, checks=[check])
+        self.app: Application = app
+        self.service = service
+        self._access = AgentAccess(agent, trust, token)
+        self._drain = drain
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        """See the ASGI specification."""
+        if scope["type"] != "lifespan":
+            await self.app(scope, receive, send)
+            return
+        registration: _Registration | None = None
+        received = answered = False
+
+        async def receive_noting() -> Message:
+            nonlocal received
+            received = True
+            message = await receive()
+            if message["type"] == "lifespan.shutdown" and registration is not None:
+                registration.stop()
+            return message
+
+        async def send_noting(message: Message) -> None:
+            nonlocal registration, answered
+            if not message["type"].startswith("lifespan."):
+                raise RuntimeError("the application does not support the lifespan protocol")
+            answered = True
+            if message["type"] == "lifespan.startup.complete":
+                registration = _Registration(self.service, self._access, self._drain)
+            await send(message)
+
+        try:
+            try:
+                await self.app(scope, receive_noting, send_noting)
+            except Exception:  # by the specification, an early error means "not supported"
+                if answered:
+                    raise
+            if not answered:
+                if not received:
+                    await receive()
+                await send_noting({"type": "lifespan.startup.complete"})
+                await receive_noting()
+                await send({"type": "lifespan.shutdown.complete"})
+        finally:
+            if registration is not None:
+                registration.stop()
+
+
+class _Registration:
+    """One process's hold on the registration."""
+
+    def __init__(self, service: catalog.Service, access: AgentAccess, drain: float) -> None:
+        self._service, self._access, self._drain = service, access, drain
+        self._serving = trio.CancelScope()
+        self._background = Background(f"catalog registration of {service.name}", self._run)
+        self._server_handler = signal.getsignal(signal.SIGTERM)
+        in_main_thread = threading.current_thread() is threading.main_thread()
+        if in_main_thread and self._server_handler is not None:
+            signal.signal(signal.SIGTERM, self._on_sigterm)
+
+    def stop(self) -> None:
+        """Deregister, if that has not happened yet."""
+        self._background.stop()
+        self._give_back_sigterm()
+
+    def _on_sigterm(self, _number: int, _frame: FrameType | None) -> None:
+        self._give_back_sigterm()
+        self._background.call_soon(self._serving.cancel)
+
+    def _give_back_sigterm(self) -> None:
+        if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
+            signal.signal(signal.SIGTERM, self._server_handler)
+
+    async def _run(self) -> None:
+        with self._serving:
+            await self._access.keep_connected(self._hold, lambda _: None)
+        await trio.sleep(self._drain)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    async def _hold(self, client: catalog.Catalog) -> None:
+        service = self._service
+        node = (await client.info())["address"].rpartition(":")[0].strip("[]")
+        await _wait_listening(service.address or node, service.port)
+        ttls = [check.ttl for check in service.checks if isinstance(check, catalog.TtlCheck)]
+        async with client.registered(service):
+            while ttls:
+                with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent restarts
+                    await client.heartbeat(service.id)
+                await trio.sleep(min(ttls) / 3)
+            await trio.sleep_forever()
+
+
+async def _wait_listening(host: str, port: int) -> None:
+    """Wait until the port accepts connections. Servers open it only after the startup."""
+    for polls in count(1):
+        if polls == PORT_POLLS_SILENT:
+            log.warning("not registered yet: nothing listens at %s, port %s", host, port)
+        with suppress(OSError), trio.move_on_after(1.0):
+            await (await trio.open_tcp_stream(host, port)).aclose()
+            return
+        await trio.sleep(PORT_POLL_SECONDS)

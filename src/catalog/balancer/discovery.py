@@ -1,0 +1,236 @@
+"""Keeps load balancers up to date from the registry."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from math import isfinite
+from typing import Final, Self, TypeAlias
+
+import trio
+from attrs import define, field
+
+import catalog
+from catalog.balancer.balancer import Balancer
+from catalog.balancer.connection import AgentAccess, Background, keep_trying
+from catalog.balancer.pool import BalancerConfig, Endpoint, NoInstance
+from catalog.cluster.requests import Info
+from catalog.features.coordinates.table import Coordinates
+from catalog.wan.requests import Datacenters
+
+SERVICES_MAX: Final = 1024
+"""The services that one `Balancers` follows."""
+MAP_SECONDS: Final = 30.0
+"""The time between two reads of the data centres, and of the distances to other nodes."""
+DOMAIN: Final = ".service.consul"
+
+Follow: TypeAlias = Callable[[catalog.Catalog, Balancer], Awaitable[None]]
+"""Calls `update` of a balancer whenever its instances change, until it is cancelled."""
+
+
+class Balancers:
+    """The load balancers of all services that a program calls: `balancers["web"]`.
+
+    The first use of a service subscribes to it. A daemon thread receives the changes, so requests
+    never wait for the registry, and continue with the last known instances while it is down. The
+    thread starts at the first use, and again in the child of a `fork`.
+
+    Args:
+        agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
+        trust: the certificates for TLS to the agent.
+        token: an access token; by default `$CATALOG_TOKEN`.
+        config: the settings of all balancers.
+        services: other settings for single services, by name.
+        follow: for a custom registry, an async function `(client, balancer)` that runs in that
+            thread and calls `balancer.update` with each new list. It is started again after errors.
+
+    Raises:
+        ConfigError: `agent` is not `host:port`.
+
+    """
+
+    def __init__(
+        self,
+        agent: str | None = None,
+        *,
+        trust: catalog.Trust | None = None,
+        token: str | None = None,
+        config: BalancerConfig | None = None,
+        services: Mapping[str, BalancerConfig] | None = None,
+        follow: Follow | None = None,
+    ) -> None:
+        self._access = AgentAccess(agent, trust, token)
+        self._config, self._configs = config, dict(services or {})
+        self._follow = follow or follow_service
+        self._reset()
+
+    def __getitem__(self, service: str) -> Balancer:
+        """Return the balancer of a service. Look it up again after a `fork`."""
+        if self._process != os.getpid():
+            self._reset()  # the thread is gone, and it may have held any lock
+        return self._balancers.get(service) or self._add(service)
+
+    def for_host(self, host: str) -> Balancer | None:
+        """Return the balancer for the host of a URL, or `None` if that is not a service.
+
+        Services are the names without a dot, except `localhost`, and `NAME.service.consul`.
+        """
+        name = host.removesuffix(".")
+        if name.endswith(DOMAIN):
+            return self[name.removesuffix(DOMAIN)]
+        return None if "." in host or ":" in host or host in ("", "localhost") else self[host]
+
+    def close(self) -> None:
+        """End the subscriptions and the thread. A later use starts them again."""
+        if self._background is not None and self._process == os.getpid():
+            self._background.stop()
+        self._reset()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def _reset(self) -> None:
+        self._process = os.getpid()
+        self._lock = threading.Lock()
+        self._balancers: dict[str, Balancer] = {}
+        self._added = trio.Event()
+        self._background: Background | None = None
+
+    def _add(self, service: str) -> Balancer:
+        with self._lock:
+            if service not in self._balancers:
+                if len(self._balancers) >= SERVICES_MAX:
+                    raise NoInstance(
+                        f"service {service!r} is not followed, because {SERVICES_MAX} others are; "
+                        f"nothing was sent. Check where these names come from"
+                    )
+                balancer = Balancer(service, self._configs.get(service, self._config))
+                self._balancers = {**self._balancers, service: balancer}
+                if self._background is None:
+                    connected = partial(self._access.keep_connected, self._run, self._report)
+                    self._background = Background("catalog balancers", connected)
+                self._background.call_soon(lambda: self._added.set())  # noqa: PLW0108 - replaced
+            return self._balancers[service]
+
+    async def _run(self, client: catalog.Catalog) -> None:
+        followed = 0
+        async with trio.open_nursery() as nursery:
+            while True:
+                self._added = trio.Event()
+                for balancer in list(self._balancers.values())[followed:]:
+                    work = partial(self._follow, client, balancer)
+                    nursery.start_soon(keep_trying, work, partial(_report, balancer))
+                    followed += 1
+                await self._added.wait()
+
+    def _report(self, error: str) -> None:
+        for balancer in self._balancers.values():
+            _report(balancer, error)
+
+
+def _report(balancer: Balancer, error: str) -> None:
+    balancer.outage = f"the registry cannot be read: {error}"
+
+
+async def follow_service(client: catalog.Catalog, balancer: Balancer) -> None:
+    """Follow a service of the standard registry, in all data centres, until cancelled."""
+    follower = _ServiceFollower(client, balancer)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(follower.subscribe, "")
+        await follower.answered.wait()  # or a faster, distant data centre would get requests
+        while True:
+            with suppress(catalog.CatalogError):  # the old map is good enough
+                await follower.read_datacenters(nursery)
+            with suppress(catalog.CatalogError):
+                await follower.read_distances()
+            follower.publish()
+            await trio.sleep(MAP_SECONDS)
+
+
+@define
+class _ServiceFollower:
+    client: catalog.Catalog
+    balancer: Balancer
+    answered: trio.Event = field(factory=trio.Event)
+    instances: dict[str, tuple[catalog.Instance, ...]] = field(factory=lambda: {"": ()})
+    """By data centre, the nearest first; the empty name is the local one."""
+    distances: dict[str, float] = field(factory=dict)
+    """Seconds by node, in the local data centre."""
+
+    async def subscribe(self, datacenter: str) -> None:
+        client = self.client.at(datacenter) if datacenter else self.client
+        async with client.subscribe(self.balancer.service) as subscription:
+            async for _ in subscription:
+                if (instances := subscription.view.instances) is not self.instances[datacenter]:
+                    self.instances[datacenter] = instances
+                    self.publish()
+                self.answered.set()
+
+    async def read_datacenters(self, nursery: trio.Nursery) -> None:
+        if not self.balancer.config.other_datacenters:
+            return
+        here = (await self.client.ask(Info())).datacenter
+        for name in (one.name for one in await self.client.ask(Datacenters()) if one.name != here):
+            if name not in self.instances:
+                nursery.start_soon(keep_trying, partial(self.subscribe, name), lambda _: None)
+            self.instances[name] = self.instances.pop(name, ())
+
+    async def read_distances(self) -> None:
+        nodes = {one.node.name for one in self.instances[""]}
+        if len(nodes) < 2 or not isfinite(self.balancer.config.distance_margin):
+            return
+        me = (await self.client.ask(Info())).name
+        reply = await self.client.ask(Coordinates(consistency=catalog.Consistency.STALE))
+        places = {one.node: one for one in reply.value}
+        if me in places:
+            distances = {name: places[me].distance(places[name]) for name in nodes & set(places)}
+            self.distances = {name: one for name, one in distances.items() if isfinite(one)}
+
+    def publish(self) -> None:
+        nearest = min(self.distances.values(), default=0.0)  # for nodes without a coordinate
+        self.balancer.update(
+            _endpoint(
+                one, priority, 0.0 if priority else self.distances.get(one.node.name, nearest)
+            )
+            for priority, instances in enumerate(self.instances.values())
+            for one in instances
+        )
+
+
+def _endpoint(instance: catalog.Instance, priority: int, distance: float) -> Endpoint:
+    service, node = instance.service, instance.node
+    host, port = instance.address, service.port
+    if priority and (wan := service.tagged_addresses.get("wan")):
+        host, port = wan.address, wan.port or port
+    elif priority and not service.address:
+        host = node.tagged_addresses.get("wan", host)
+    warns = instance.status is catalog.Status.WARNING
+    return Endpoint(
+        f"{node.name}/{service.id}",
+        host,
+        port,
+        weight=service.weights.warning if warns else service.weights.passing,
+        tags=service.tags,
+        meta=service.meta,
+        priority=priority,
+        distance=distance,
+        problem=next(iter(_problems(instance)), ""),
+        row=instance,
+    )
+
+
+def _problems(instance: catalog.Instance) -> Iterable[str]:
+    if instance.service.terminating:
+        yield "it is draining"
+    for check in instance.all_checks:
+        if check.status not in (catalog.Status.PASSING, catalog.Status.WARNING):
+            output = " ".join((check.output or check.notes).split())[:120]
+            yield f"its check {check.id} is {check.status.value}: {output}".removesuffix(": ")
+    if not instance.service.port:
+        yield "it is registered without a port"

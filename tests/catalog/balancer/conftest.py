@@ -1,0 +1,123 @@
+"""A blocking function `send(method, url, ...)` for each adapter, and an agent."""
+
+import asyncio
+import ssl
+import threading
+import time
+from contextlib import contextmanager
+from functools import partial
+
+import aiohttp
+import httpx
+import pytest
+import requests
+
+from catalog import AgentConfig, blocking
+from catalog.balancer.aiohttp import Middleware
+from catalog.balancer.httpx import AsyncTransport, Transport
+from catalog.balancer.requests import Adapter
+
+ERRORS = (httpx.TransportError, requests.RequestException, aiohttp.ClientError)
+PATIENCE = 60.0
+
+
+def wait_until(holds):
+    deadline = time.monotonic() + PATIENCE
+    while not holds():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+def context(ca):
+    return ssl.create_default_context(cafile=ca) if ca else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+@contextmanager
+def event_loop():
+    """Yield a function that runs a coroutine in an asyncio thread."""
+    loop = asyncio.new_event_loop()
+    thread = threading.Thread(target=loop.run_forever)
+    thread.start()
+    try:
+        yield lambda coroutine: asyncio.run_coroutine_threadsafe(coroutine, loop).result()
+    finally:
+        asyncio.run_coroutine_threadsafe(loop.shutdown_asyncgens(), loop).result()
+        loop.call_soon_threadsafe(loop.stop)
+        thread.join()
+        loop.close()
+
+
+@contextmanager
+def by_httpx(balancers, timeout, ca=None):
+    transport = Transport(balancers, verify=context(ca))
+    with httpx.Client(transport=transport, timeout=timeout, follow_redirects=True) as client:
+
+        def send(method, url, body=None, headers=None):
+            response = client.request(method, url, content=body, headers=headers)
+            return response.status_code, response.text
+
+        yield send
+
+
+@contextmanager
+def by_async_httpx(balancers, timeout, ca=None):
+    transport = AsyncTransport(balancers, verify=context(ca))
+    client = httpx.AsyncClient(transport=transport, timeout=timeout, follow_redirects=True)
+
+    async def send(method, url, body=None, headers=None):
+        response = await client.request(method, url, content=body, headers=headers)
+        return response.status_code, response.text
+
+    with event_loop() as run:
+        yield lambda *arguments, **named: run(send(*arguments, **named))
+        run(client.aclose())
+
+
+@contextmanager
+def by_requests(balancers, timeout, ca=None):
+    with requests.Session() as session:
+        session.trust_env = False
+        for scheme in ("http://", "https://"):
+            session.mount(scheme, Adapter(balancers))
+
+        def send(method, url, body=None, headers=None):
+            response = session.request(
+                method, url, data=body, headers=headers, timeout=timeout, verify=ca or True
+            )
+            return response.status_code, response.text
+
+        yield send
+
+
+@contextmanager
+def by_aiohttp(balancers, timeout, ca=None):
+    tls = context(ca)
+
+    async def open_session():
+        limits = aiohttp.ClientTimeout(sock_connect=timeout, sock_read=timeout)
+        return aiohttp.ClientSession(middlewares=[Middleware(balancers)], timeout=limits)
+
+    async def send(method, url, body=None, headers=None):
+        async with session.request(method, url, data=body, headers=headers, ssl=tls) as response:
+            return response.status, await response.text()
+
+    with event_loop() as run:
+        session = run(open_session())
+        yield lambda *arguments, **named: run(send(*arguments, **named))
+        run(session.close())
+
+
+ADAPTERS = [by_httpx, by_async_httpx, by_requests, by_aiohttp]
+
+
+@pytest.fixture(params=ADAPTERS, ids=lambda one: one.__name__)
+def adapter(request):
+    return partial(request.param, timeout=PATIENCE)
+
+
+@pytest.fixture
+def agent():
+    """One server in memory."""
+    with blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent:
+        agent.wait_leader()
+        yield agent

@@ -1,0 +1,25 @@
+"""An ASGI application for uvicorn processes. It logs each POST, to show repeated ones."""
+
+import asyncio
+import os
+
+from catalog import Service
+from catalog.balancer import Registered
+
+
+async def answer(scope, receive, send):
+    assert scope["type"] == "http", "there is no lifespan"
+    body = (await receive())["body"]
+    if scope["method"] == "POST":
+        log = os.open(os.environ["POSTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        os.write(log, body + b"\n")
+        os.close(log)
+    port = os.environ["PORT"].encode()
+    headers = [(b"content-length", b"%d" % len(port))]
+    await send({"type": "http.response.start", "status": 200, "headers": headers})
+    await asyncio.sleep(0.005)  # so that processes also die between the headers and the body
+    await send({"type": "http.response.body", "body": port})
+
+
+def app():
+    return Registered(answer, Service("web", port=int(os.environ["PORT"])))

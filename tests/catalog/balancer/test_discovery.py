@@ -1,0 +1,110 @@
+"""Balancers follow the registry, and `pick` serves any protocol."""
+
+import os
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+import trio
+from attrs import evolve
+
+from catalog import AgentConfig, Service, TtlCheck, blocking
+from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
+from catalog.wan.requests import Datacenters
+from tests.catalog.balancer.conftest import PATIENCE, wait_until
+
+PATIENT = BalancerConfig(wait=PATIENCE)
+
+
+def port_of(balancer):
+    with balancer.pick() as instance:
+        return instance.port
+
+
+def test_a_request_waits_for_an_agent_and_for_the_first_instance(unused_address):
+    """Programs may start in any order."""
+    address = unused_address.replace("127.0.0.1", "127.0.0.2")
+    with Balancers(address, config=PATIENT) as balancers, ThreadPoolExecutor() as threads:
+        port = threads.submit(port_of, balancers["web"])
+        wait_until(lambda: "cannot be read" in balancers["web"].outage)
+        with blocking.open_catalog(AgentConfig.dev(bind=address)) as agent:
+            agent.register(Service("web", port=81))
+            assert 81 == port.result()
+        assert 81 == port_of(balancers["web"]), "the cache outlives the agent"
+
+
+def test_an_error_tells_an_outage_from_a_service_without_instances(unused_address):
+    """Only the registry can say that there is none."""
+    with Balancers(unused_address, config=BalancerConfig(wait=0)) as balancers:
+        wait_until(lambda: "cannot be read" in balancers["web"].outage)
+        with pytest.raises(NoInstance, match="nothing was sent: the registry cannot be read"):
+            port_of(balancers["web"])
+
+
+def test_the_registry_says_why_an_instance_is_not_used(agent):
+    """An instance comes into use when its check passes."""
+    agent.register(Service("web", id="a", port=81, checks=[TtlCheck(600)]))
+    agent.register(Service("web", id="b", port=82, terminating=True))
+    with Balancers(agent.address, config=BalancerConfig(wait=0)) as balancers:
+        web = balancers["web"]
+        wait_until(web.statistics)
+        with pytest.raises(NoInstance, match=r"check service:a is critical.*it is draining"):
+            port_of(web)
+        agent.heartbeat("a")
+        wait_until(lambda: not web.statistics()[0].endpoint.problem)
+        assert 81 == port_of(web)
+
+
+def test_another_data_centre_stands_in():
+    """Its instances are known before they are needed, and are left when one returns here."""
+
+    def datacenter(name, *join):
+        config = AgentConfig.dev(bind="127.0.0.1:0")
+        places = {"datacenter": name, "bind_wan": "127.0.0.1:0", "retry_join_wan": join}
+        return blocking.open_catalog(evolve(config, **places))
+
+    with datacenter("home") as home, datacenter("away", home.inner.address_wan) as away:
+        away.register(Service("web", port=82))
+        home.register(Service("web", port=81))
+        wait_until(lambda: len(home.ask(Datacenters())) == 2)
+        with Balancers(home.address, config=PATIENT) as balancers:
+            web = balancers["web"]
+            assert 81 == port_of(web)
+            home.deregister("web")
+            wait_until(lambda: port_of(web) == 82)
+            home.register(Service("web", port=81))
+            wait_until(lambda: port_of(web) == 81)
+
+
+def test_a_forked_worker_follows_the_registry_itself(agent):
+    """Web servers fork their workers after they have imported the application."""
+    with Balancers(agent.address, config=PATIENT) as balancers:
+        agent.register(Service("web", port=81))
+        assert 81 == port_of(balancers["web"])
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            child = os.fork()
+        if not child:
+            try:
+                wait_until(lambda: port_of(balancers["web"]) == 82)
+                os._exit(0)
+            finally:
+                os._exit(1)
+        agent.register(Service("web", port=82))
+        assert 0 == os.waitpid(child, 0)[1]
+
+
+async def test_an_exception_ejects_the_instance_and_a_cancellation_does_not():
+    """A caller who gives up says nothing about the instance."""
+    balancer = Balancer("db")
+    balancer.update([Endpoint("a", "10.0.0.1", 5432)])
+    with trio.move_on_after(0):
+        async with balancer.pick():
+            await trio.sleep_forever()
+    assert not balancer.statistics()[0].ejected
+
+    with suppress(OSError), balancer.pick():
+        raise ConnectionResetError
+
+    (seen,) = balancer.statistics()
+    assert (True, 2, 1, 0) == (seen.ejected, seen.requests, seen.failures, seen.in_flight)

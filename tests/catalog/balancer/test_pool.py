@@ -1,0 +1,221 @@
+"""The rules of the load balancer, on a simulated clock."""
+
+from collections import Counter
+from random import Random
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
+
+from catalog.balancer import BalancerConfig, Endpoint, Pool
+
+WEIGHTS = st.lists(st.integers(1, 5), min_size=1, max_size=6)
+POLICIES = ["round_robin", "least_loaded"]
+
+
+def endpoint(name, **fields):
+    return Endpoint(name, "10.0.0.1", 80, **fields)
+
+
+def pool_of(*endpoints, **settings):
+    pool = Pool("web", BalancerConfig(**settings), Random(1))
+    pool.update(endpoint(one) if isinstance(one, str) else one for one in endpoints)
+    return pool
+
+
+def weighted(weights, **settings):
+    return pool_of(*(endpoint(str(n), weight=one) for n, one in enumerate(weights)), **settings)
+
+
+def send(pool, count, *, now=0.0, failing=(), key=None):
+    """Send requests one after the other, and count them by instance."""
+    names = Counter()
+    for _ in range(count):
+        attempt = pool.start(now=now, key=key)
+        name = attempt.endpoint.name
+        pool.finish(attempt, now=now, failure="refused" if name in failing else "")
+        names[name] += 1
+    return names
+
+
+@given(WEIGHTS)
+def test_round_robin_follows_the_weights_exactly(weights):
+    """Each cycle gives each instance as many requests as its weight."""
+    pool = weighted(weights, policy="round_robin")
+
+    assert {str(n): one for n, one in enumerate(weights)} == send(pool, sum(weights))
+
+
+@settings(max_examples=15)
+@given(WEIGHTS)
+def test_equally_fast_instances_share_by_weight(weights):
+    """The better of two choices keeps the weights while neither is better."""
+    counts = send(weighted(weights), 1500)
+
+    for n, weight in enumerate(weights):
+        assert weight / sum(weights) == pytest.approx(counts[str(n)] / 1500, abs=0.06)
+
+
+def test_keys_share_by_weight_and_only_those_of_a_lost_instance_move():
+    """That is consistent hashing."""
+    pool = weighted([1, 1, 2])
+    before = {key: next(iter(send(pool, 1, key=str(key)))) for key in range(2000)}
+    pool.update([endpoint("0"), endpoint("2", weight=2)])
+    after = {key: next(iter(send(pool, 1, key=str(key)))) for key in range(2000)}
+
+    assert 1000 == pytest.approx(Counter(before.values())["2"], abs=80)
+    assert {"1"} == {before[key] for key in before if before[key] != after[key]}
+
+
+def test_a_slow_instance_gets_few_requests_until_it_is_fast_again():
+    """Its latency is forgotten after a while, so it is measured again."""
+    pool, now = pool_of(*"abcde"), 0.0
+
+    def share_of_a(latency):
+        nonlocal now
+        count = 0
+        for _ in range(3000):
+            attempt = pool.start(now=now)
+            count += attempt.endpoint.name == "a"
+            now += latency if attempt.endpoint.name == "a" else 0.01
+            pool.finish(attempt, now=now)
+        return count / 3000
+
+    assert share_of_a(0.1) < 0.02
+    assert share_of_a(0.01) > 0.1
+
+
+def test_requests_avoid_an_instance_that_does_not_answer():
+    """The requests in flight count before any timeout."""
+    pool, stuck = pool_of(*"abc"), 0
+    for _ in range(300):
+        attempt = pool.start(now=0.0)
+        pool.finish(attempt, now=0.001) if attempt.endpoint.name != "a" else (stuck := stuck + 1)
+
+    assert stuck < 10
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_a_failed_instance_gets_only_probes_at_growing_intervals(policy):
+    """A successful probe ends the ejection."""
+    pool = pool_of(*"abc", policy=policy, ejection_max=4)
+
+    probed = [now for now in range(16) if send(pool, 60, now=now, failing="a")["a"]]
+
+    assert [0, 1, 3, 7, 11, 15] == probed
+    assert 6 == pool.statistics()[0].requests
+    assert send(pool, 60, now=19)["a"] > 10
+
+
+def test_requests_that_were_in_flight_do_not_change_an_ejection():
+    """Neither do their failures prolong it, nor does a late answer end it."""
+    pool = pool_of("a")
+    first, second, third = (pool.start(now=0.0) for _ in range(3))
+    pool.update([endpoint("a"), endpoint("b")])
+    pool.finish(first, now=1.0, failure="reset")
+    pool.finish(second, now=1.5, failure="reset")
+    pool.finish(third, now=1.5)
+
+    assert {"b"} == set(send(pool, 20, now=1.9))
+    assert {"a", "b"} == set(send(pool, 20, now=2.0))
+
+
+def test_nearer_instances_come_first():
+    """Then the distant ones of this data centre, then the other data centres in their order."""
+    order = [
+        endpoint("near", distance=0.001),
+        endpoint("far", distance=0.05),
+        endpoint("dc2", priority=1),
+        endpoint("dc3", priority=2),
+    ]
+    pool = pool_of(*order)
+    for one in order[:-1]:
+        assert {one.name} == set(send(pool, 5))
+        send(pool, 1, failing=[one.name])
+
+    assert {"dc3"} == set(send(pool, 5))
+
+
+def test_an_error_says_why_each_instance_was_not_used():
+    """The selection, the registry and the ejection each have their reason."""
+    wanted = {"tags": ["v2"], "meta": {"zone": "x"}}
+    pool = pool_of(
+        endpoint("a"),
+        endpoint("b", tags=["v2"]),
+        endpoint("c", problem="it is draining", **wanted),
+        endpoint("d", weight=0, **wanted),
+        endpoint("e", **wanted),
+        **wanted,
+    )
+
+    assert {"e": 3} == send(pool, 3, failing="e")
+    assert [
+        "a at 10.0.0.1:80: it lacks the tag 'v2'",
+        "b at 10.0.0.1:80: its metadata lacks zone=x",
+        "c at 10.0.0.1:80: it is draining",
+        "d at 10.0.0.1:80: its weight is 0",
+        "e at 10.0.0.1:80: refused",
+    ] == pool.explain().split("; ")
+
+
+class Traffic(RuleBasedStateMachine):
+    """Requests, failures, retries and changes of the instances, in any order."""
+
+    def __init__(self):
+        super().__init__()
+        self.pool = pool_of(*"abc", retry_burst=2, retry_rate=0.1, retry_ratio=0.2)
+        self.names = set("abc")
+        self.now, self.requests, self.retries = 0.0, 0, 0
+        self.running = []
+
+    @rule(seconds=st.floats(0, 3))
+    def wait(self, seconds):
+        self.now += seconds
+
+    @rule(names=st.sets(st.sampled_from("abcd")))
+    def update(self, names):
+        self.names = names
+        self.pool.update(map(endpoint, sorted(names)))
+
+    @rule(key=st.none() | st.binary(max_size=2))
+    def start(self, key):
+        working = {one.endpoint.name for one in self.pool.statistics() if not one.ejected}
+        attempt = self.pool.start(now=self.now, key=key)
+        assert (attempt is not None) == bool(self.names), "ejection removed all instances"
+        if attempt is not None:
+            assert attempt.endpoint.name in (working or self.names) or attempt.is_probe
+            self.requests += 1
+            self.running.append([attempt])
+
+    @precondition(lambda self: self.running)
+    @rule(which=st.integers(0), failure=st.sampled_from(["", "reset", "reset", "reset", None]))
+    def finish(self, which, failure):
+        attempts = self.running.pop(which % len(self.running))
+        self.pool.finish(attempts[-1], now=self.now, failure=failure)
+        if failure and not isinstance(again := self.pool.retry(attempts, now=self.now), str):
+            assert again.state not in [one.state for one in attempts]
+            assert len(attempts) < 3
+            self.retries += 1
+            self.running.append([*attempts, again])
+
+    @invariant()
+    def retries_stay_within_their_budget(self):
+        assert self.retries <= 2 + 0.2 * self.requests + 0.1 * self.now + 1e-9
+
+
+TestTraffic = Traffic.TestCase
+
+
+def test_an_outage_causes_only_the_retries_of_the_budget():
+    """Without it each request would be sent three times."""
+    pool, retries = pool_of(*"abc", retry_burst=10), 0
+    for _ in range(1000):
+        attempts = [pool.start(now=0.0)]
+        while not isinstance(attempts[-1], str):
+            pool.finish(attempts[-1], now=0.0, failure="status 503")
+            attempts.append(pool.retry(attempts, now=0.0))
+        retries += len(attempts) - 2
+
+    assert 200 <= retries <= 210
+    assert "the retry budget is used up" == attempts[-1]
