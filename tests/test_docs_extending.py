@@ -16,14 +16,11 @@ from random import Random
 
 import trio
 from catalog import AgentConfig, Service, open_catalog
+from catalog.features.local.probes import PROBES
+from catalog.features.services.checks import UnixCheck
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.config_file import CHECKS
 from catalog.interfaces.http.app import ROUTES
-from catalog.features.local.probes import PROBES
-from catalog.requests import Ping
-from catalog.store.write import Write
-from catalog.features.services.checks import UnixCheck
-from catalog.values.commands import AppendKey
 from quorum.config import Config
 from quorum.core.events import Recovered
 from quorum.core.messages import Members, SnapshotMark
@@ -34,14 +31,11 @@ async def use():
     assert ROUTES["status/term"]
     status, _ = await PROBES[UnixCheck](UnixCheck("/no/such/socket"), None)
     async with open_catalog(AgentConfig.dev(name="me", bind="127.0.0.1:0")) as agent:
-        assert "me" == await agent.ask(Ping())
+        await agent.wait_leader()
         await agent.register(Service("web", checks=[UnixCheck("/no/such/socket")]))
-        for line in (b"one ", b"two"):
-            assert (await agent.ask(Write(AppendKey("log", line)))).ok
-        found = await agent.get("log")
         line = ["leader", "--agent", agent.address]
         assert 0 == await trio.to_thread.run_sync(main, line)
-    print(status.value, found.value.decode())
+    print(status.value)
 
 trio.run(use)
 
@@ -56,32 +50,19 @@ for may_lead in (True, False):
 
 def edits() -> list[tuple[str, str, str]]:
     """Return what to change: a file, a text in it, and what to put before that text."""
-    check, probe, endpoint, route, request, answer, operation, case, arguments, command = CODE[:10]
-    setting, rule = CODE[10:]
+    check, probe, endpoint, route, command, setting, rule = CODE
     return [
         ("../quorum/config.py", "    priority: float = 1.0", setting),
         ("../quorum/core/election.py", "    state.role = Role.FOLLOWER if pre_vote", rule),
-        ("values/checks.py", "Check: TypeAlias", f"{check}\n\n"),
-        ("values/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
-        ("node/probes.py", "PROBES: Final", f"{probe}\n\n"),
-        ("node/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
-        ("node/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
+        ("features/services/checks.py", "Check: TypeAlias", f"{check}\n\n"),
+        ("features/services/checks.py", "TtlCheck | HttpCheck", "UnixCheck | "),
+        ("features/local/probes.py", "PROBES: Final", f"{probe}\n\n"),
+        ("features/local/probes.py", "    HttpCheck: get,", "    UnixCheck: unix,\n"),
+        ("features/local/probes.py", "    UdpCheck,\n", "    UnixCheck,\n"),
         ("interfaces/http/status.py", "async def leader(", f"{endpoint}\n\n"),
-        ("interfaces/http/status.py", "Peer, Peers\n", "Info, "),
         ("interfaces/http/app.py", '    "status/leader"', route),
-        ("requests/agent.py", "@request(Answerer.AGENT", f"{request}\n\n"),
-        ("requests/agent.py", '    "Reload",\n', '    "Ping",\n'),
-        ("agent.py", "    @answers(Reload)", f"{answer}\n"),
-        ("agent.py", "    Reload,\n", "    Ping,\n"),
-        ("values/commands.py", "KeyOperation: TypeAlias", f"{operation}\n\n"),
-        ("values/commands.py", "PutKey | DeleteKey", "AppendKey | "),
-        ("state/keys.py", "            case PutKey():", case),
-        ("state/keys.py", "from attrs", "from catalog.values.results import Refusal\n"),
-        ("state/keys.py", "from attrs", "from catalog.limits import VALUE_BYTES_MAX\n"),
-        ("state/keys.py", "DeleteKey, KeyOperation", "AppendKey, "),
-        ("interfaces/cli/service_arguments.py", "    _add_services(commands)", arguments),
         ("interfaces/cli/queries.py", "async def members(", f"{command}\n\n"),
-        ("interfaces/cli/queries.py", '        "members": members', '        "leader": leader,\n'),
+        ("interfaces/cli/app.py", '"members", "nodes"', '"leader", '),
     ]
 
 
@@ -105,4 +86,4 @@ def test_each_addition_works_as_described(tmp_path):
     )
 
     assert 0 == done.returncode, done.stderr
-    assert ["me", "critical one two", "1", "0"] == done.stdout.splitlines()
+    assert ["me", "critical", "1", "0"] == done.stdout.splitlines()

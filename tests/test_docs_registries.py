@@ -1,0 +1,110 @@
+"""The programs of docs/your-own-registry.md and docs/calling.md run as they are written."""
+
+import os
+import re
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+
+from catalog import AgentConfig, blocking
+from catalog.cluster.operator import Health
+from tests.catalog.balancer.conftest import wait_until
+
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+PAGE = (DOCS / "your-own-registry.md").read_text()
+
+
+def blocks(page, kind):
+    return dict(re.findall(rf"<!-- {kind}: (\S+) -->\n```\w+\n(.*?)```", page, re.DOTALL))
+
+
+CALLING = blocks((DOCS / "calling.md").read_text(), "example")
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, code in blocks(PAGE, "file").items():
+        Path(name).write_text(code)
+
+
+def run(*words, **variables):
+    line = [sys.executable, "-W", "error", *words]
+    return subprocess.check_output(line, text=True, timeout=120, env=os.environ | variables)
+
+
+@contextmanager
+def running(*words, **variables):
+    with subprocess.Popen([sys.executable, *words], env=os.environ | variables) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def free_ports(count):
+    with ExitStack() as stack:
+        sockets = [
+            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
+        ]
+        return [one.getsockname()[1] for one in sockets]
+
+
+def test_the_registry_runs_in_one_process():
+    """The second command is refused with its own sentence."""
+    assert re.fullmatch(r"\['10.0.1.1'\]\n.*another backend is named 'a'.*\n", run("first.py"))
+
+
+def test_three_servers_form_a_cluster():
+    """A client writes and reads as soon as they have met."""
+    lines = blocks(PAGE, "commands")["servers"]
+    addresses = [f"127.0.0.1:{port}" for port in free_ports(3)]
+    for number, address in enumerate(addresses, 1):
+        lines = lines.replace(f"10.0.0.{number}:8300", address)
+
+    with ExitStack() as stack:
+        for line in lines.splitlines():
+            stack.enter_context(running(*line.split()[1:]))
+        with blocking.connect_node(addresses[0], wait=True, hold=60) as registry:
+            registry.ask(Health())
+
+        assert "['a']\n" == run("client.py", addresses[1])
+
+
+def test_the_new_release_has_its_command_and_its_rows_feed_a_balancer():
+    """A server that is alone raises the version at once."""
+    program = f"""
+import catalog.blocking
+from backends import *
+from catalog.balancer import BalancerConfig, Balancers, Endpoint
+from release2 import PROXY, RemoveSite
+{CALLING["follow"]}
+with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PROXY) as node:
+    node.do(Add(Backend("a", "shop", "10.0.1.1", 8000)))
+    with Balancers(node.address, follow=follow, config=BalancerConfig(wait=60)) as balancers:
+        with balancers["shop"].pick() as instance:
+            print(instance.address)
+    node.do(RemoveSite("shop"))
+    print(node.read(Backends("shop")))
+"""
+
+    assert "10.0.1.1:8000\n()\n" == run("-c", program)
+
+
+def test_a_consumer_calls_a_provider():
+    """Both find their agent in the environment. The README has the same two programs."""
+    readme = blocks((DOCS.parent / "README.md").read_text(), "example")
+    assert all(readme[name] == CALLING[name] for name in ("provider", "consumer"))
+    (port,) = free_ports(1)
+    Path("web.py").write_text(CALLING["provider"].replace("8000", str(port)))
+    with (
+        blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as agent,
+        running("-m", "uvicorn", "web:app", f"--port={port}", CATALOG_AGENT=agent.address),
+    ):
+        wait_until(lambda: agent.lookup("web").instances)
+
+        assert "hello\n" == run("-c", CALLING["consumer"], CATALOG_AGENT=agent.address)
