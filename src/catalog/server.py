@@ -73,7 +73,7 @@ class RunningServer:
         self.replica = Replica(raft, db, state.digest, node.agents.common_features)
         settings = AutopilotSettings(self.replica, config.autopilot)
         self.autopilot = Autopilot(
-            raft, node.agents, state, lambda: settings.in_force().rules, lambda: db.versions
+            raft, node.agents, state, lambda: settings.in_force().config, lambda: db.versions
         )
         self.parts: list[Part] = []
         for feature in node.features:

@@ -93,7 +93,7 @@ async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path
     authority.cert_pem.write_to_path(ca)
 
     def issue(*names: str) -> Path:
-        path = tmp_path / "-".join(names)
+        path: Path = tmp_path / "-".join(names)
         authority.issue_cert(*names).private_key_and_cert_chain_pem.write_to_path(path)
         return path
 
@@ -163,10 +163,10 @@ def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
     with ExitStack() as stack:
         outputs = []
         for name, address in addresses.items():
-            line = [sys.executable, EXAMPLE, name, address, seed, tmp_path / name]
+            line = [sys.executable, str(EXAMPLE), name, address, seed, str(tmp_path / name)]
             server = stack.enter_context(subprocess.Popen(line, stdout=subprocess.PIPE, text=True))
             stack.callback(server.kill)
-            outputs.append(server.stdout)
+            outputs.append(server.stdout or ())
         with quorum.blocking.connect([seed], timeout=50) as client:
             client.do(Counter.add, 42)
         assert all("42\n" in output for output in outputs)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -53,9 +53,7 @@ class AutopilotSettings:
 class SetAutopilotConfig(Command[None]):
     """Replace the autopilot's configuration."""
 
-    KIND: ClassVar[str] = "set-rules"
-
-    rules: AutopilotConfig = field(validator=instance_of(AutopilotConfig))
+    config: AutopilotConfig = field(validator=instance_of(AutopilotConfig))
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
     """Compared with the modify index of the configuration."""
 
@@ -63,7 +61,7 @@ class SetAutopilotConfig(Command[None]):
         """See `Command.apply`."""
         table = db[AUTOPILOT_TABLE]
         check_cas(self.cas, table.get(), "the autopilot's configuration")
-        table.put(AutopilotConfigInForce(self.rules))
+        table.put(AutopilotConfigInForce(self.config))
 
     def needs(self, _db: Store) -> Iterable[Need]:
         """See `Command.needs`."""

@@ -48,7 +48,7 @@ class AutopilotConfig:
 class AutopilotConfigInForce:
     """The configuration in use, with its indexes."""
 
-    rules: AutopilotConfig
+    config: AutopilotConfig
     create_index: int = 0
     modify_index: int = 0
     """0 if the configuration is that of the leader's settings."""

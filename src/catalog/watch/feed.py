@@ -6,8 +6,9 @@ subscriber says up to which log index it has the rows, so any server can continu
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import cache
+from types import GenericAlias
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from attrs import field, frozen
@@ -64,14 +65,9 @@ class Delta:
         return len(self.items.value) + (self.since is None)
 
 
-@cache
-def _rows_type(row: type) -> Any:
-    return tuple[row, ...]  # type: ignore[valid-type]
-
-
-@cache
-def _changes_type(row: type) -> Any:
-    return tuple[RowChange[row], ...]  # type: ignore[valid-type]
+# Making a generic type takes longer than applying a change, so each is made once.
+_rows_type: Callable[[Any], Any] = cache(lambda row: GenericAlias(tuple, (row, ...)))
+_changes_type: Callable[[Any], Any] = cache(lambda row: _rows_type(RowChange[row]))  # type: ignore[valid-type]
 
 
 @frozen(eq=False)

@@ -27,7 +27,7 @@ def test_rules_are_changed_by_compare_and_set(registry: Registry, write: Write) 
     assert [None, Refusal.CONFLICT, None] == [answer.refusal for answer in answers]
     found = registry.rules()
     assert found is not None
-    assert (three, 1, 3) == (found.rules, found.create_index, found.modify_index)
+    assert (three, 1, 3) == (found.config, found.create_index, found.modify_index)
 
 
 def test_rules_are_part_of_the_snapshot(registry: Registry, write: Write) -> None:

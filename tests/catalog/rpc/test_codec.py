@@ -212,7 +212,7 @@ def test_tags_are_frozen() -> None:
         "SetQuery": "set-query",
         "DeleteQuery": "delete-query",
         "SetCoordinates": "set-coordinates",
-        "SetAutopilotConfig": "set-rules",
+        "SetAutopilotConfig": "set-autopilot-config",
         "RecordLeader": "record-leader",
         "RecordAgent": "record-agent",
         "ExpireSession": "expire-session",

@@ -97,7 +97,7 @@ async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
 
     async with via.connect() as client:
         found = await client.ask(GetAutopilotConfig())
-        rules = found.rules
+        rules = found.config
         if changes:
             try:
                 rules = change_rules(rules, "\n".join(changes))

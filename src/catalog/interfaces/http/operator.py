@@ -126,11 +126,11 @@ async def rules(call: Call) -> Response:
     found = await call.ask(GetAutopilotConfig())
     return call.json(
         {
-            "CleanupDeadServers": found.rules.remove_lost,
-            "LastContactThreshold": format_duration(found.rules.contact_seconds_max),
-            "MaxTrailingLogs": found.rules.trailing_entries_max,
-            "MinQuorum": found.rules.voters_min,
-            "ServerStabilizationTime": format_duration(found.rules.stable_seconds),
+            "CleanupDeadServers": found.config.remove_lost,
+            "LastContactThreshold": format_duration(found.config.contact_seconds_max),
+            "MaxTrailingLogs": found.config.trailing_entries_max,
+            "MinQuorum": found.config.voters_min,
+            "ServerStabilizationTime": format_duration(found.config.stable_seconds),
             "RedundancyZoneTag": "",
             "DisableUpgradeMigration": False,
             "UpgradeVersionTag": "",
@@ -146,7 +146,7 @@ async def set_rules(call: Call) -> Response:
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
-    usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).rules
+    usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
     new = AutopilotConfig(
         interval=now.interval,
         remove_lost=fields.flag("CleanupDeadServers", usual.remove_lost),
