@@ -321,7 +321,7 @@ class Cache(dict[Any, Any]):
 
 def _encode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any], Any]:
     """Return a hook that embeds values as bytes, and caches these."""
-    plain = converter.gen_unstructure_attrs_fromdict(kind) if has(kind) else tagged
+    plain = converter.gen_unstructure_attrs_fromdict(kind)
     encodings = Cache()
 
     def encoded(value: object) -> Any:
@@ -336,7 +336,7 @@ def _encode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any], Any]:
 
 def _decode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any, Any], Any]:
     """Return a hook that reads the result of `_encode_once`, and caches the values."""
-    inline = (structure_hook if has(kind) else _union_hook)(kind, converter)
+    inline = structure_hook(kind, converter)
     values = Cache()
 
     def decoded(data: Any, _: Any) -> Any:
@@ -374,9 +374,8 @@ def _is_tagged_union(kind: Any) -> bool:
 
 
 def _is_encoded_once(kind: Any) -> bool:
-    """Return true for a marked class, but not its subclasses, and for a union of such classes."""
-    members = get_args(kind) if _is_tagged_union(kind) else (kind,)
-    return all(_is_plain_class(one) and vars(one).get("ENCODE_ONCE") for one in members)
+    """Return true for a marked class, but not for its subclasses."""
+    return _is_plain_class(kind) and bool(vars(kind).get("ENCODE_ONCE"))
 
 
 def _is_tuple(kind: Any) -> bool:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from catalog import Delta
 from catalog.errors import ProtocolError
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status, TtlCheck
@@ -20,7 +21,7 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.queries import Services
-from catalog.features.services.values import Delta, Node, Service
+from catalog.features.services.values import Instance, Node, Service
 from catalog.store.changes import ChangeKind
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.transactions import Batch
@@ -167,7 +168,7 @@ def test_a_restore_wakes_all_readers_and_resets_the_history(
 
     assert 1 == copy.restored
     assert copy.changes("web", 2) is None
-    assert copy.lookup("web", healthy=False) == copy.update("web", 2)
+    assert copy.lookup("web", healthy=False).instances == copy.delta("web", 2).rows(Instance)
     assert copy.changes("web", 3) == ()
 
 
@@ -177,11 +178,10 @@ def test_an_update_is_a_delta_while_history_reaches_back(write: Write) -> None:
     write(registry, *UP)
 
     (instance,) = registry.lookup("web").instances
-    update = registry.update("web", 2)
-    assert isinstance(update, Delta)
-    assert (update.since, update.index, update.name) == (2, 3, "web")
-    assert [instance] == [change.instance for change in update.changes]
-    assert registry.lookup("web") == registry.update("web", 1)
+    delta = registry.delta("web", 2)
+    assert (delta.since, delta.index) == (2, 3)
+    assert [instance] == [change.row for change in delta.changes(Instance)]
+    assert Delta.of_rows(Instance, 3, (instance,)) == registry.delta("web", 1)
 
 
 def test_a_subscriber_ahead_of_this_replica_gets_nothing_new(
@@ -190,4 +190,4 @@ def test_a_subscriber_ahead_of_this_replica_gets_nothing_new(
     """A replica that lags has nothing to add, and says so without taking the index back."""
     write(registry, *UP)
 
-    assert Delta(9, 9, "web", ()) == registry.update("web", 9)
+    assert Delta.of_changes(Instance, 9, 9, ()) == registry.delta("web", 9)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from catalog.watch.cache import Cache
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -38,6 +37,7 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, Services
+from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, GetSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
@@ -45,6 +45,7 @@ from catalog.store.command import Applied, Command
 from catalog.store.query import Query
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
+from catalog.watch.local_copy import LocalCopy
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry, decode
 
@@ -394,10 +395,8 @@ class RegistryMachine(RuleBasedStateMachine):
         """Begin with two healthy nodes."""
         self.model = Model()
         self.replicas = [Registry(changes_max=size) for size in (2, 6, 1000)]
-        self.caches = {name: Cache(name) for name in NAMES}
-        self.copies: dict[str, tuple[int | None, dict[str, Any]]] = dict.fromkeys(
-            PREFIXES, (None, {})
-        )
+        self.caches = {name: LocalCopy(SERVICE_TABLE) for name in NAMES}
+        self.copies = {prefix: LocalCopy(KEY_TABLE) for prefix in PREFIXES}
         self.fences: dict[str, tuple[int, int]] = {}
         self.applied = self.stamp = 0
         for name in NODES:
@@ -488,26 +487,20 @@ class RegistryMachine(RuleBasedStateMachine):
     def subscribe(self, name: str, source: int) -> None:
         """Bring a subscriber up to date from any replica."""
         cache, replica = self.caches[name], self.replicas[source]
-        cache.apply(replica.update(name, cache.index), now=0.0)
+        cache.apply(replica.delta(name, cache.index))
         view = replica.lookup(name, healthy=False)
-        assert view.instances == cache.lookup(healthy=False).instances
+        assert view.instances == cache.rows
         assert cache.index <= view.index
         if view.instances:
-            assert view == cache.lookup(healthy=False)
+            assert view.index == cache.index
 
     @rule(prefix=st.sampled_from(PREFIXES), source=st.integers(0, 2))
     def subscribe_keys(self, prefix: str, source: int) -> None:
         """Bring a subscriber to a prefix up to date from any replica."""
-        after, copy = self.copies[prefix]
-        replica = self.replicas[source]
-        update = replica.key_update(prefix, after)
-        if update.whole:
-            copy = {}
-        copy = {**copy, **{one.key: one for one in update.changed}}
-        for key, _ in update.deleted:
-            copy.pop(key, None)  # it may have come and gone since the last update
-        self.copies[prefix] = (update.index, copy)
-        assert replica.find(Items(prefix))[0] == tuple(copy[key] for key in sorted(copy))
+        copy, replica = self.copies[prefix], self.replicas[source]
+        copy.apply(replica.key_delta(prefix, copy.index or None))
+        assert replica.find(Items(prefix))[0] == copy.rows
+        assert not replica.key_delta(prefix, copy.index).size  # or it would be sent for ever
 
     @invariant()
     def replicas_are_equal(self) -> None:

@@ -11,6 +11,7 @@ from attrs import frozen
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from catalog import Delta, RowChange
 from catalog.cluster.requests import Role
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig
@@ -22,15 +23,12 @@ from catalog.features.kv.values import KeyValue
 from catalog.features.services.checks import Check, HttpCheck, Status, TcpCheck, TtlCheck
 from catalog.features.services.commands import RegisterCheck, RegisterService, SetNodeHealth
 from catalog.features.services.values import (
-    Change,
     CheckState,
-    Delta,
     Instance,
     Node,
     NodeView,
     Service,
     ServiceAddress,
-    Update,
     View,
     Weights,
 )
@@ -155,9 +153,8 @@ def test_commands_round_trip(command: Command) -> None:
 @settings(deadline=None)
 @given(st.builds(View, indexes, texts, st.lists(instances, max_size=2).map(tuple)))
 def test_views_round_trip(view: View) -> None:
-    """Any view decodes to itself, alone and as an update."""
+    """Any view decodes to itself."""
     assert view == wire.loads(wire.dumps(view), View)
-    assert view == wire.loads(wire.dumps(view, Update), Update)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +163,7 @@ def test_views_round_trip(view: View) -> None:
         SERVICE,
         INSTANCE,
         NodeView(NODE, None, 1, 2, (INSTANCE,)),
-        Delta(1, 9, "web", (Change(9, ChangeKind.REMOVED, INSTANCE),)),
+        Delta.of_changes(Instance, 1, 9, (RowChange(9, ChangeKind.REMOVED, INSTANCE),)),
         KeyValue("k", b"v", 1, 2, 3),
     ],
 )
