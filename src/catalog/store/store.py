@@ -119,7 +119,7 @@ class Store:
         reads = self.reads = {}
         self.caller = query.caller
         try:
-            return query.run(self), max(reads.values(), default=0), tuple(reads)
+            return query.run(self), max(reads.values()) if reads else 0, tuple(reads)
         finally:
             self.reads, self.caller = None, UNRESTRICTED
 

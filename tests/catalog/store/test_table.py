@@ -269,8 +269,9 @@ QUERIES = (
 @settings(deadline=None, max_examples=60)
 @given(st.lists(st.tuples(st.sampled_from((Batch, Transaction)), st.lists(commands, min_size=1))))
 def test_indexes_and_changes_follow_the_rows(entries) -> None:
-    """An index rises with its result and never falls, the changes lead to the result, a refused
-    transaction leaves no trace, and a replica that is restored after each entry stays equal.
+    """An index rises with its result and never falls, and the changes lead to the result.
+
+    A refused transaction leaves no trace, and a replica that is restored each time stays equal.
     """
     db, restored = Store(FEATURES), Store(FEATURES)
     for kind, parts in entries:
