@@ -34,7 +34,9 @@ from catalog.rpc.request import Consistency
 from catalog.store.changes import ChangeLog
 from catalog.store.replica import Replica
 from catalog.store.schema import Schema
+from catalog.store.versions import RaiseVersions, higher
 from catalog.watch.subscriptions import BaseSubscription
+from quorum import MachineTooOld
 from tests.sabotage import datacenters
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import Named, Row, broken
@@ -329,6 +331,98 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 def tags_decoded(patch: pytest.MonkeyPatch) -> None:
     """The server port decodes CBOR tags, some of which take seconds."""
     patch.setattr("catalog.rpc.codec.STRICT", {})
+
+
+# --- the store and the versions of features ---------------------------------------------------
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_versions.py"
+        "::test_a_server_stops_at_an_entry_that_it_does_not_know",
+        rows="tests.sabotage.registry",
+    )
+)
+def unknown_entry_skipped(patch: pytest.MonkeyPatch) -> None:
+    """A server skips a command of a later release, and goes on."""
+    decode = Store._decode
+
+    def sabotaged(store: Store, payload: bytes, index: int) -> Any:
+        try:
+            return decode(store, payload, index)
+        except MachineTooOld:
+            return RaiseVersions({})
+
+    patch.setattr(Store, "_decode", sabotaged)
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_versions.py"
+        "::test_a_rolling_upgrade_takes_effect_with_the_last_server",
+        rows="tests.sabotage.registry",
+    )
+)
+def new_command_accepted_early(patch: pytest.MonkeyPatch) -> None:
+    """An upgraded leader appends a command that other servers do not know."""
+    patch.setattr(Store, "lacks_versions", lambda *_: {})
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_versions.py"
+        "::test_a_rollback_is_possible_until_the_version_is_raised",
+        rows="tests.sabotage.registry",
+    )
+)
+def version_raised_by_the_leader_alone(patch: pytest.MonkeyPatch) -> None:
+    """A leader puts its own versions in force, whatever the other servers support."""
+
+    def sabotaged(replica: Replica) -> dict[str, int]:
+        return higher(replica.store.supported, replica.store.recorded_versions)
+
+    patch.setattr(Replica, "_higher_versions", sabotaged)
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_versions.py::test_a_new_feature_waits_for_all_servers",
+        rows="tests.sabotage.registry",
+    )
+)
+def triggers_of_a_new_feature_run_early(patch: pytest.MonkeyPatch) -> None:
+    """The triggers of a feature run before all servers have it."""
+    set_versions = Store._set_versions
+
+    def sabotaged(store: Store, recorded: Any) -> None:
+        with pytest.MonkeyPatch.context() as inner:
+            inner.setattr(Store, "version", lambda *_: 1)
+            set_versions(store, recorded)
+
+    patch.setattr(Store, "_set_versions", sabotaged)
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_versions.py"
+        "::test_an_entry_that_would_stop_the_servers_is_never_appended",
+        rows="tests.sabotage.registry",
+    )
+)
+def internal_commands_open_to_clients(patch: pytest.MonkeyPatch) -> None:
+    """A client can send the commands that only servers may write."""
+    patch.setattr(Schema, "is_public", lambda *_: True)
+
+
+@broken(
+    Named(
+        "tests/catalog/store/test_table.py::test_a_refused_command_of_a_batch_is_undone_alone",
+        rows="tests.sabotage.registry",
+    )
+)
+def refused_command_not_undone(patch: pytest.MonkeyPatch) -> None:
+    """What a command changed before its refusal stays."""
+    patch.setattr(Store, "undo", lambda *_: None)
 
 
 ROWS: dict[str, Row] = {

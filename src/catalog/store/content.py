@@ -83,6 +83,7 @@ class BaseTable(Generic[Row, C]):
         After each command, `trigger(db, old, new)` is called for each change that the command made
         to the other table; `None` stands for an absent row. The trigger is part of the command: it
         can change tables and raise `Refuse`. It only runs where this table's feature is in force.
+        The triggers of several tables run in the order of the tables' names.
         """
         return lambda trigger: _added(self.change_triggers, other, trigger)
 

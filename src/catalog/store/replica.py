@@ -22,7 +22,6 @@ from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
-from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
 from quorum import NotLeader, ProposalError, QuorumError, Server
@@ -111,18 +110,14 @@ class Replica:
         """Append an entry, if all servers can apply it: any other would stop them."""
         store = self.store
         command = store.schema.decode(payload)
-        if not store.recorded_versions or self._too_new(command):
-            await self.raise_versions()
-        if self._too_new(command):
-            if not self.server.is_leader:
-                raise NotLeader(self.server.leader)
-            await self.barrier()  # a new leader may not have applied the latest versions yet
-            if missing := self._too_new(command):
-                text = (
-                    f"the command needs {describe(missing)}, which not all servers support yet; "
-                    f"nothing changed: upgrade or remove the other servers, then send it again"
-                )
-                return Applied(store.applied, Refusal.TOO_NEW, text)
+        if (not store.recorded_versions or store.lacks_versions(command)) and (
+            missing := await self._still_lacking(command)
+        ):
+            text = (
+                f"the command needs {describe(missing)}, which not all servers support yet; "
+                f"nothing changed: upgrade or remove the other servers, then send it again"
+            )
+            return Applied(store.applied, Refusal.TOO_NEW, text)
         store.decoded[payload] = command
         try:
             applied: Applied = await self.server.propose(payload)
@@ -130,14 +125,14 @@ class Replica:
             store.decoded.pop(payload, None)
         return applied
 
-    def _too_new(self, command: Command[Any]) -> dict[str, int]:
-        """Return the versions that a command needs, and that are not in force."""
-        store, missing = self.store, dict[str, int]()
-        for one in parts_of(command):
-            feature = store.feature_of(type(one))
-            if feature and one.since > max(store.version(feature), missing.get(feature, 0)):
-                missing[feature] = one.since
-        return missing
+    async def _still_lacking(self, command: Command[Any]) -> dict[str, int]:
+        """Raise the versions if possible; return those that a command lacks even then."""
+        await self.raise_versions()
+        if self.store.lacks_versions(command):
+            if not self.server.is_leader:
+                raise NotLeader(self.server.leader)
+            await self.barrier()  # a new leader may not have applied the latest versions yet
+        return self.store.lacks_versions(command)
 
     async def raise_versions(self) -> None:
         """If this server leads, put in force the versions that all servers support."""

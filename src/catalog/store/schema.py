@@ -12,6 +12,7 @@ from catalog.rpc.codec import loads, tag_of
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
+from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
 
@@ -32,7 +33,7 @@ class StoredFeature(Protocol):
 
     @property
     def tables(self) -> Sequence[BaseTable[Any, Any]]:
-        """Its tables; their triggers run in this order."""
+        """Its tables."""
 
     @property
     def commands(self) -> Sequence[type[Command[Any]]]:
@@ -69,6 +70,13 @@ class Schema:
             declared = (*feature.tables, *feature.commands, *feature.queries)
             self.owners.update(dict.fromkeys(declared, feature.name))
         self._format = CommandFormat(self.commands)
+        self._public = {kind for kind in self.commands.values() if not kind.internal}
+
+    def is_public(self, command: Command[Any]) -> bool:
+        """Return true if a command and all its parts are known here, and clients may send them."""
+        return type(command) in self._public or self._public.issuperset(
+            map(type, parts_of(command))
+        )
 
     def decode(self, payload: bytes, *, validate: bool = False) -> Command[Any]:
         """Return the command in a log entry or a request; see `loads`."""

@@ -161,12 +161,10 @@ class Store:
 
         """
         command: Command[Any] | None = entry.value
-        if command is None or any(type(one) not in self.schema.owners for one in parts_of(command)):
-            command = self.schema.decode(entry.data, validate=True)
-            entry.value = command
-        for one in parts_of(command):
-            if one.internal:
-                raise ProtocolError(f"only servers write {type(one).__name__}; nothing changed")
+        if command is None or not self.schema.is_public(command):
+            command = entry.value = self.schema.decode(entry.data, validate=True)
+            if not self.schema.is_public(command):
+                raise ProtocolError("only servers may write this command; nothing changed")
         return command
 
     def apply(self, entries: Entries) -> Sequence[Applied]:
@@ -268,8 +266,9 @@ class Store:
             if found := edits.get(self._contents[table]):
                 pairs = net_changes(found).values()
                 trigger(self, [pair for pair in pairs if pair[0] is not pair[1]])
-        self._run_triggers(start)
-        self._collect(edits, start)
+        if len(self._undo_log) > start:
+            self._run_triggers(start)
+            self._collect(edits, start)
         return edits
 
     def _collect(self, edits: dict[Content[Any], list[Edit]], start: int) -> int:
@@ -290,6 +289,15 @@ class Store:
 
     # Versions.
 
+    def lacks_versions(self, command: Command[Any]) -> dict[str, int]:
+        """Return the versions of features that a command needs, and that are not in force."""
+        missing: dict[str, int] = {}
+        for one in parts_of(command):
+            feature = self.schema.owners.get(type(one))
+            if feature and one.since > self.versions.get(feature, 0):
+                missing[feature] = max(one.since, missing.get(feature, 0))
+        return missing
+
     def raise_versions(self, versions: Mapping[str, int]) -> None:
         """Apply `RaiseVersions`; raise `MachineTooOld` if this server lacks one of them."""
         if missing := higher(versions, self.supported):
@@ -304,7 +312,8 @@ class Store:
         """The version in force of each feature."""
         self._change_triggers: dict[BaseTable[Any, Any], list[Callable[..., None]]] = {}
         self._commit_triggers: list[tuple[BaseTable[Any, Any], Callable[..., None]]] = []
-        for table in self.tables.values():
+        # By name, so that it does not matter in which order a server lists its features.
+        for _, table in sorted(self.tables.items()):
             if self.version(self.feature_of(table)):
                 for other, trigger in table.change_triggers:
                     self._change_triggers.setdefault(other, []).append(trigger)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-from attrs import fields_dict, frozen, has
+from attrs import fields_dict, frozen, has, inspect
 
 from catalog.limits import EMPTY
 from catalog.rpc.codec import dumps, loads
@@ -228,7 +228,8 @@ class Table(BaseTable[Row, Rows[Row]]):
 
     Args:
         name: identifies the table in snapshots and subscriptions.
-        row: a frozen attrs class with annotated fields.
+        row: a frozen attrs class with annotated fields. Prefer tuples and `Mapping` to lists and
+            dicts: a change inside a stored row would be neither noticed nor undone.
         key: the attribute, a text, that identifies a row; empty for a table with only one row.
         indexes: secondary indexes by name. Each function returns the text, or the texts, under
             which `Rows.where` finds a row.
@@ -249,8 +250,8 @@ class Table(BaseTable[Row, Rows[Row]]):
         visible: Callable[[Row], Need] | None = None,
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
-        if not has(row):
-            raise TypeError(f"the rows of table {name!r} need an attrs class: add @attrs.frozen")
+        if not (has(row) and inspect(row).is_frozen):
+            raise TypeError(f"the rows of table {name!r} need a class with @attrs.frozen")
         fields = fields_dict(row)
         if key and key not in fields and not hasattr(row, key):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
@@ -258,4 +259,4 @@ class Table(BaseTable[Row, Rows[Row]]):
             raise ValueError(f"an index of table {name!r} cannot be named '' or {KEY!r}")
         super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs)
         self.indexes = dict(indexes)
-        self.has_log_indexes = "modify_index" in fields
+        self.has_log_indexes = "create_index" in fields or "modify_index" in fields

@@ -172,6 +172,24 @@ def test_the_triggers_of_an_absent_feature_do_not_run() -> None:
     assert all(one.ok for one in write(Store(FEATURES[:1]), Put("w1"), Delete("w1")))
 
 
+def test_the_order_of_the_features_does_not_change_the_order_of_the_triggers() -> None:
+    """Otherwise two servers with the same features could differ."""
+    calls: list[str] = []
+    tables = [Table(name, Job, "id") for name in "ab"]
+    for table in tables:
+        table.on_change_of(WORKERS)(lambda *_, name=table.name: calls.append(name))
+    for order in (tables, tables[::-1]):
+        run(Put("w1").apply, *order)
+
+    assert ["a", "b", "a", "b"] == calls
+
+
+def test_rows_must_be_frozen() -> None:
+    """A row that is changed in place would equal the stored one, and wake no reader."""
+    with pytest.raises(TypeError, match=r"attrs\.frozen"):
+        Table("mutable", make_class("Row", ["name"]), "name")
+
+
 def test_a_commit_trigger_sees_the_total_effect_of_an_entry() -> None:
     """A row that came and went is not among the changes."""
     table, seen = Table("seen", Job, "id"), []

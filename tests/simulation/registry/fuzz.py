@@ -22,13 +22,12 @@ from attrs import evolve, frozen
 
 import catalog
 from catalog import AgentConfig, CatalogError
-from catalog.store.snapshot_requests import ReadSnapshot
 from catalog.cluster.operator import RemovePeer
-from catalog.store.snapshot_requests import RestoreChunk
 from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
 from catalog.rpc.request import Request
+from catalog.store.snapshot_requests import ReadSnapshot, RestoreChunk
 from catalog.store.write import Write
 from tests.catalog.standard import REQUESTS
 from tests.catalog.stores import COMMANDS
