@@ -92,8 +92,8 @@ class Guard(Part):
 class Feature:
     """Tables, commands, queries and tasks that belong together; pass it to `open_node`.
 
-    All servers of a cluster need the same features in the same order. Other members need the
-    features whose requests they pass on.
+    All servers of a cluster need the same features. Other members need the features whose requests
+    they pass on.
     """
 
     name: str = field(validator=check_name)
