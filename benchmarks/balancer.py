@@ -69,7 +69,7 @@ def cost(agent: str, ports: list[int], rounds: int, count: int) -> dict[str, flo
 
 
 async def mean_latency(agent: str, config: BalancerConfig, count: int) -> float:
-    latencies = []
+    latencies: list[float] = []
 
     async def call() -> None:
         for _ in range(count):

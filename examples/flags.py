@@ -104,4 +104,7 @@ async def demonstrate() -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO if sys.argv[1:] else logging.ERROR)
-    trio.run(run_server if sys.argv[1:] else demonstrate, *sys.argv[1:])
+    if sys.argv[1:]:
+        trio.run(run_server, *sys.argv[1:])
+    else:
+        trio.run(demonstrate)

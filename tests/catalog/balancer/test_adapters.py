@@ -7,6 +7,7 @@ import sys
 import threading
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
 
 import pytest
 import trustme
@@ -19,6 +20,8 @@ IN_TURN = BalancerConfig(policy="round_robin", key_header="User", wait=60)
 
 
 class Handler(BaseHTTPRequestHandler):
+    server: Any
+
     def answer(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         fault = self.server.fault

@@ -15,14 +15,13 @@ from attrs import define, field
 import catalog
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
-from catalog.interfaces.demo.datacenter import start_datacenters
+from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.load import start_writers, stop_writers
 from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
-from catalog.wan.requests import Datacenter
 
 __all__ = ["WanStory", "links_between"]
 
