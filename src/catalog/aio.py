@@ -29,13 +29,7 @@ from catalog.store.query import Query
 from catalog.watch.subscriptions import BaseSubscription
 from quorum.facades import make_error
 from quorumkit.bridge.callers import Facade, immediate, no_facade
-from quorumkit.bridge.from_asyncio import (
-    AsyncioCallers,
-    AsyncioIterator,
-    awaited,
-    context,
-    opener,
-)
+from quorumkit.bridge.from_asyncio import AsyncioCallers, AsyncioIterator, awaited, context, opener
 
 __all__ = [
     "Agent",

@@ -211,7 +211,7 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
         await anext(web)
 
         async def has_learned() -> bool:
-            return len(client._inner._servers) == 3
+            return len(client._inner._servers) == 3  # type: ignore[attr-defined]
 
         await eventually(has_learned)
         await agents.crash(lost)

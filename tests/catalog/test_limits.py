@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from catalog import limits
 from catalog.features.kv.commands import PutKey
+from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.services.checks import HttpCheck, TcpCheck, TtlCheck
 from catalog.features.services.values import Node, Service
 
@@ -42,7 +42,7 @@ REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: PutKey("", b""), "1 to 1024 characters"),
     (lambda: PutKey("k" * 1025, b""), "not 1025"),
     (lambda: PutKey("k", b"", flags=2**64), "unsigned 64-bit"),
-    (lambda: PutKey("k", bytes(limits.VALUE_BYTES_MAX + 1)), "at most 524288 bytes"),
+    (lambda: PutKey("k", bytes(VALUE_BYTES_MAX + 1)), "at most 524288 bytes"),
     (lambda: PutKey("k", b"", flags=-1), "unsigned 64-bit"),
 ]
 
@@ -79,7 +79,7 @@ def test_a_wrong_type_has_a_descriptive_error(make: Callable[[], Any], words: st
 def test_limits_themselves_are_allowed() -> None:
     """The bounds are inclusive."""
     Service("x" * 1024, "x" * 960, port=65535, tags=["t"] * 1024, meta={"k" * 128: "v" * 512})
-    PutKey("k" * 1024, bytes(limits.VALUE_BYTES_MAX), flags=2**64 - 1)
+    PutKey("k" * 1024, bytes(VALUE_BYTES_MAX), flags=2**64 - 1)
     TtlCheck(0.01, deregister_critical_after=366 * 86400)
 
 

@@ -8,7 +8,6 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import agent
 from catalog.client import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
@@ -82,7 +81,7 @@ def origin_not_reported(patch: pytest.MonkeyPatch) -> None:
             return reply
         return evolve(reply, value=evolve(reply.value, datacenter=options["datacenter"]))
 
-    patch.setattr(agent, "execute", sabotaged)
+    patch.setattr(failover, "execute", sabotaged)
 
 
 # --- forwarding ---

@@ -4,7 +4,7 @@
     ├── lock             held while an agent uses the directory
     ├── bootstrap.json   see `catalog.cluster.bootstrap`
     ├── keyring.json     see `catalog.cluster.keyring`
-    ├── members-wan      see `catalog.compose`
+    ├── members-wan      see `catalog.wan.pool`
     ├── node-id          see `catalog.config.node_id`
     ├── raft-cluster     see `catalog.cluster.raft_cluster`
     ├── registrations    see `catalog.features.local.persistence`

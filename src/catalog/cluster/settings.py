@@ -10,9 +10,7 @@ from attrs.validators import instance_of
 
 from catalog.cluster.operator import GetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig, AutopilotConfigInForce
-from catalog.limits import (
-    check_index,
-)
+from catalog.limits import check_index
 from catalog.rpc.needs import READ, WRITE, Need
 from catalog.rpc.request import answers
 from catalog.store.command import Command, check_cas

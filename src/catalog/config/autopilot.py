@@ -11,11 +11,7 @@ from typing import Any
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.limits import (
-    check_count,
-    check_interval,
-    check_number,
-)
+from catalog.limits import check_count, check_interval, check_number
 
 SECONDS = (check_number, check_interval)
 

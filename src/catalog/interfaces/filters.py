@@ -30,8 +30,6 @@ from attrs import define, frozen
 
 from catalog.patterns import Pattern
 
-__all__ = ["ANY_KEY", "EXPRESSION_CHARS_MAX", "Fields", "Filter", "FilterError", "parse_filter"]
-
 EXPRESSION_CHARS_MAX: Final = 4096
 DEPTH_MAX: Final = 32
 """Levels of `not` and parentheses."""

@@ -14,8 +14,6 @@ from catalog.cluster.operator import Health, ServerHealth
 from catalog.errors import CatalogError
 from catalog.features.history.requests import Overview, OverviewReport
 
-__all__ = ["load_overview", "parse_time", "to_json"]
-
 HEALTH_SECONDS_MAX: Final = 0.25
 """A leader that takes longer may have failed, and the overview must not wait for the next one."""
 

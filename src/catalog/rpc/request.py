@@ -21,24 +21,12 @@ import enum
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from types import NoneType
-from typing import (
-    Any,
-    ClassVar,
-    Final,
-    Generic,
-    Protocol,
-    TypeAlias,
-    TypeVar,
-    get_args,
-    get_origin,
-)
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeAlias, TypeVar, get_args, get_origin
 
 from attrs import field, frozen
 
 from catalog.errors import PermissionDenied
-from catalog.limits import (
-    check_optional_name,
-)
+from catalog.limits import check_optional_name
 from catalog.rpc.needs import UNRESTRICTED, WRITE_FEATURE, Caller, Need, Needs
 
 T = TypeVar("T")

@@ -12,11 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog.limits import (
-    check_index,
-    check_interval,
-    seconds,
-)
+from catalog.limits import check_index, check_interval, seconds
 from catalog.rpc.needs import READ, Caller, Need, Needs
 from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
 from catalog.unchecked import evolve_unchecked

@@ -11,7 +11,7 @@ import trio
 
 import quorum
 from catalog.cluster.leader_hint import HINT_SECONDS, HINT_WRITES_MIN, LeaderHint
-from catalog.cluster.operator import Peer, PeersReport, ReadSnapshot
+from catalog.cluster.operator import Peer, PeersReport
 from catalog.errors import Busy, Indeterminate, NoLeader, NoServers
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
@@ -23,6 +23,7 @@ from catalog.rpc.forward import (
 )
 from catalog.rpc.request import Consistency
 from catalog.store.command import Applied
+from catalog.store.snapshot_requests import ReadSnapshot
 from catalog.store.write import Write
 
 WRITE = Write(PutKey("k", b"v"))

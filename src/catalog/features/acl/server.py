@@ -40,12 +40,7 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.resolver import REFRESH_SECONDS, not_found, permissions_of
 from catalog.features.acl.rules import NAMED, UNNAMED
-from catalog.features.acl.tables import (
-    TOKEN_TABLE,
-    AccessTables,
-    BootstrapAccess,
-    DeleteToken,
-)
+from catalog.features.acl.tables import TOKEN_TABLE, AccessTables, BootstrapAccess, DeleteToken
 from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, Token
 
 if TYPE_CHECKING:

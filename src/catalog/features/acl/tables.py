@@ -23,10 +23,7 @@ from catalog.features.acl.values import (
     ResolvedToken,
     Token,
 )
-from catalog.limits import (
-    check_index,
-    check_name,
-)
+from catalog.limits import check_index, check_name
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -15,13 +15,7 @@ from attrs.validators import in_, instance_of
 
 from catalog import HIDDEN, WRITE, Access, Caller, Need, evolve_unchecked
 from catalog.features.acl.rules import NAMED, UNNAMED, Rule, parse_rules
-from catalog.limits import (
-    check_name,
-    check_names,
-    check_text,
-    clip,
-    strings,
-)
+from catalog.limits import check_name, check_names, check_text, clip, strings
 
 EVERYWHERE: Final = "*"
 """Stands for all data centres in `ResolveToken.valid_in`."""

@@ -12,9 +12,7 @@ from catalog import FILTERED, WRITE, Command, Need, Query, Table, request
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
-from catalog.limits import (
-    check_optional_name,
-)
+from catalog.limits import check_optional_name
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from math import dist, inf
 
 from attrs import field, frozen
 
 import rumor.core.messages
 from catalog import Caller
-from catalog.limits import (
-    check_name,
-    check_number,
-    check_numbers,
-    check_optional_name,
-    floats,
-)
+from catalog.limits import check_name, check_number, check_optional_name, each_of
+
+COORDINATE_DIMENSIONS_MAX = 16
+check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")
+
+
+def floats(value: Iterable[float]) -> tuple[float, ...]:
+    """Return several numbers as a tuple of floats."""
+    return tuple(
+        float(one) if isinstance(one, int) and not isinstance(one, bool) else one for one in value
+    )
 
 
 @frozen

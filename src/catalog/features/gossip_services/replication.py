@@ -44,7 +44,7 @@ class GossipReplication(Publishing):
             ).overview
         else:
             return route
-        return lambda request: route(request) if node.is_elsewhere(request) else merged(request)
+        return lambda one: route(one) if one.datacenter and node.is_elsewhere(one) else merged(one)
 
     async def run(self) -> None:
         """Follow the records of all agents."""

@@ -8,11 +8,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from catalog import Part, answers, evolve_unchecked
-from catalog.features.history.requests import (
-    LockHolder,
-    LockHolders,
-    ReportAgent,
-)
+from catalog.features.history.requests import LockHolder, LockHolders, ReportAgent
 from catalog.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE

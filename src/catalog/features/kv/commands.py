@@ -17,16 +17,9 @@ from attrs import Attribute, field, frozen
 from catalog import READ, WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
 from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.kv.values import KeyValue
+from catalog.features.kv.values import KeyValue, check_flags, check_key, check_value
 from catalog.features.sessions.table import require_session
-from catalog.limits import (
-    check_flags,
-    check_index,
-    check_key,
-    check_name,
-    check_text,
-    check_value,
-)
+from catalog.limits import check_index, check_name, check_text
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -8,11 +8,8 @@ from attrs import field, frozen
 
 from catalog import FILTERED, READ, Query, need, request
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.kv.values import KeyValue
-from catalog.limits import (
-    check_key,
-    check_text,
-)
+from catalog.features.kv.values import KeyValue, check_key
+from catalog.limits import check_text
 
 if TYPE_CHECKING:
     from catalog import Store

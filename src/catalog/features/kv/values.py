@@ -5,9 +5,36 @@ A session can hold a key as a lock. Locks are advisory: any client can write or 
 
 from __future__ import annotations
 
-from attrs import frozen
+from typing import Any
+
+from attrs import Attribute, frozen
 
 from catalog import Caller
+from catalog.limits import integer_range
+
+KEY_CHARS_MAX = 1024
+VALUE_BYTES_MAX = 512 * 1024
+"""Size of a key's value; as in Consul."""
+check_flags = integer_range(0, 2**64 - 1, "an unsigned 64-bit int")
+
+
+def check_key(_self: object, _attribute: Attribute[Any], value: object) -> None:
+    """Refuse empty or too long keys."""
+    if not isinstance(value, str):
+        raise TypeError(f"a key must be a str, not {value!r}")
+    if not 0 < len(value) <= KEY_CHARS_MAX:
+        raise ValueError(f"a key has 1 to {KEY_CHARS_MAX} characters, not {len(value)}")
+
+
+def check_value(_self: object, _attribute: Attribute[Any], value: object) -> None:
+    """Refuse values that are too large, or not bytes."""
+    if not isinstance(value, bytes):
+        raise TypeError(f"a value must be bytes, not {type(value).__name__}")
+    if len(value) > VALUE_BYTES_MAX:
+        raise ValueError(
+            f"a value has at most {VALUE_BYTES_MAX} bytes, not {len(value)}; store it elsewhere, "
+            f"and write its address to the key"
+        )
 
 
 @frozen

@@ -51,9 +51,9 @@ from catalog.features.local.requests import (
 from catalog.features.local.saver import Saver
 from catalog.features.local.sync_interval import SyncInterval
 from catalog.features.services.checks import Status, TtlCheck
+from catalog.features.services.limits import is_host_name
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import RAFT, Node, NodeView, Service
-from catalog.limits import is_host_name
 
 if TYPE_CHECKING:
     from catalog import KnownAgents

@@ -20,13 +20,7 @@ from catalog import CatalogError, NotRegistered
 from catalog.features.local import probes
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.probes import PROBES, Result
-from catalog.features.services.checks import (
-    AliasCheck,
-    Probe,
-    ScriptCheck,
-    Status,
-    worst,
-)
+from catalog.features.services.checks import AliasCheck, Probe, ScriptCheck, Status, worst
 from catalog.features.services.values import NodeView
 
 ALIAS_SECONDS: Final = 60.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from functools import partial
@@ -30,19 +31,20 @@ if TYPE_CHECKING:
 log = logging.getLogger("catalog")
 
 
-class Publishing(Part):
+class Publishing(Part, ABC):
     """A part of an earlier feature that publishes some registrations without the servers."""
 
+    @abstractmethod
     def publisher_for(self, local: LocalState) -> Publisher:
         """Return the publisher of these registrations."""
-        raise NotImplementedError
 
 
 class Registrar(Registrations):
     """The services and checks that are registered with this agent."""
 
     def __init__(self, node: RunningNode) -> None:
-        config, publishing = node.config, node.find_part(Publishing)
+        config = node.config
+        publishing = node.find_part(Publishing)  # type: ignore[type-abstract]
         self._node = node
         self.anti_entropy = AntiEntropy(
             node_of(node.agents.me),

@@ -14,14 +14,8 @@ from catalog.features.queries.table import QUERY_TABLE, chosen, resolve
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog.features.services.queries import arranged
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.features.services.values import (
-    Instance,
-)
-from catalog.limits import (
-    check_name,
-    check_optional_name,
-    check_text,
-)
+from catalog.features.services.values import Instance
+from catalog.limits import check_name, check_optional_name, check_text
 
 if TYPE_CHECKING:
     from catalog import Store

@@ -21,9 +21,7 @@ from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance
 from catalog.features.sessions.table import SESSION_TABLE, require_session
 from catalog.features.sessions.values import Session
-from catalog.limits import (
-    check_name,
-)
+from catalog.limits import check_name
 from catalog.patterns import Pattern
 
 if TYPE_CHECKING:

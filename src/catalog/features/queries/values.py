@@ -17,12 +17,12 @@ from attrs import field, frozen
 from attrs.validators import ge, instance_of
 
 from catalog import HIDDEN, WRITE, Caller, Need, evolve_unchecked
+from catalog.features.services.limits import check_tags
 from catalog.features.services.values import Instance
 from catalog.limits import (
     check_name,
     check_names,
     check_optional_name,
-    check_tags,
     check_text,
     clip,
     mapping_field,

@@ -16,13 +16,12 @@ from typing import Any, ClassVar, TypeAlias
 from attrs import Attribute, field, frozen
 from attrs.validators import instance_of
 
+from catalog.features.services.limits import check_threshold, check_url
 from catalog.limits import (
     check_interval,
     check_name,
     check_optional_name,
     check_text,
-    check_threshold,
-    check_url,
     clip,
     mapping_field,
     seconds,

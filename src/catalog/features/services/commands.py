@@ -15,6 +15,7 @@ from attrs.validators import instance_of
 
 from catalog import WRITE, Command, Need, Refuse, check_cas, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.limits import check_extensions
 from catalog.features.services.records import NODE, NodeRecord
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import (
@@ -26,15 +27,7 @@ from catalog.features.services.values import (
     NodeView,
     Service,
 )
-from catalog.limits import (
-    Validator,
-    check_extensions,
-    check_index,
-    check_name,
-    check_optional_name,
-    check_text,
-    clip,
-)
+from catalog.limits import Validator, check_index, check_name, check_optional_name, check_text, clip
 from catalog.store.content import written
 
 if TYPE_CHECKING:

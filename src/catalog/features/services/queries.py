@@ -12,19 +12,8 @@ from attrs.validators import in_, instance_of, optional
 from catalog import FILTERED, Answerer, Query, evolve_unchecked, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import NODES, SERVICE_TABLE, has_meta
-from catalog.features.services.values import (
-    REPLICATIONS,
-    Instance,
-    NodeCheck,
-    NodeView,
-    View,
-)
-from catalog.limits import (
-    check_name,
-    check_optional_name,
-    mapping_field,
-    seconds,
-)
+from catalog.features.services.values import REPLICATIONS, Instance, NodeCheck, NodeView, View
+from catalog.limits import check_name, check_optional_name, mapping_field, seconds
 
 if TYPE_CHECKING:
     from catalog import Store

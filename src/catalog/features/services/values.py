@@ -17,28 +17,18 @@ from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
 from catalog import WRITE, Caller, ChangeKind, Need, Role, evolve_unchecked
-from catalog.features.services.checks import (
-    GOSSIP_CHECK,
-    KEPT_OUTPUT,
-    Check,
-    Status,
-    worst,
-)
+from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Check, Status, worst
 from catalog.features.services.credentials import public_check
-from catalog.limits import (
+from catalog.features.services.limits import (
     CHECKS_MAX,
     check_address,
     check_extensions,
-    check_name,
-    check_optional_name,
     check_port,
     check_service_id,
     check_tags,
     check_weight,
-    frozen_mapping,
-    mapping_field,
-    strings,
 )
+from catalog.limits import check_name, check_optional_name, frozen_mapping, mapping_field, strings
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:

@@ -13,11 +13,7 @@ import trio
 
 from catalog import Part, answers, batches
 from catalog.features.sessions.leases import SessionClock
-from catalog.features.sessions.table import (
-    SESSION_TABLE,
-    ExpireSession,
-    RenewSession,
-)
+from catalog.features.sessions.table import SESSION_TABLE, ExpireSession, RenewSession
 from catalog.features.sessions.values import Session
 
 if TYPE_CHECKING:

@@ -27,18 +27,12 @@ from catalog import (
     request,
 )
 from catalog.features.services.checks import Status
-from catalog.features.services.commands import (
-    require_node,
-    unknown_check,
-)
+from catalog.features.services.commands import require_node, unknown_check
 from catalog.features.services.records import own_checks
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.values import Session
-from catalog.limits import (
-    check_name,
-    check_optional_name,
-)
+from catalog.limits import check_name, check_optional_name
 
 if TYPE_CHECKING:
     from catalog import Store

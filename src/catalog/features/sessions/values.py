@@ -15,15 +15,22 @@ from attrs.validators import instance_of
 from catalog import Caller
 from catalog.features.services.checks import GOSSIP_CHECK
 from catalog.limits import (
-    check_lock_delay,
+    INTERVAL_SECONDS_MIN,
     check_name,
     check_names,
     check_text,
-    check_ttl,
     clip,
+    duration_range,
     seconds,
     strings,
 )
+
+LOCK_DELAY_SECONDS_MAX = 60.0
+"""The longest lock-delay; as in Consul."""
+SESSION_SECONDS_MAX = 86400.0
+"""The longest TTL of a session; as in Consul."""
+check_ttl = duration_range(INTERVAL_SECONDS_MIN, SESSION_SECONDS_MAX, "a day")
+check_lock_delay = duration_range(0, LOCK_DELAY_SECONDS_MAX, f"{LOCK_DELAY_SECONDS_MAX:g} seconds")
 
 
 class Behaviour(enum.Enum):

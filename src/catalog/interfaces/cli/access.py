@@ -48,11 +48,7 @@ from catalog.features.acl.values import (
 from catalog.interfaces.cli.connection import LOCAL, Local
 from catalog.interfaces.cli.exit_status import Failure, sentence
 from catalog.interfaces.cli.output import Table
-from catalog.interfaces.cli.parameters import (
-    Input,
-    Names,
-    duration,
-)
+from catalog.interfaces.cli.parameters import Input, Names, duration
 from catalog.unchecked import evolve_unchecked
 
 acl = App(

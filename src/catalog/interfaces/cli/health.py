@@ -14,12 +14,7 @@ from catalog.config import SERVERS_MAX
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import Table, yes_or_no
-from catalog.interfaces.cli.parameters import (
-    Index,
-    Seconds,
-    Stale,
-    consistency,
-)
+from catalog.interfaces.cli.parameters import Index, Seconds, Stale, consistency
 from quorumkit.errors import first_error
 
 PAUSE_SECONDS = 0.5

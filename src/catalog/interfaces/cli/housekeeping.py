@@ -4,21 +4,10 @@ from __future__ import annotations
 
 import sys
 
-from catalog.cluster.requests import (
-    ForceLeave,
-    JoinGossip,
-    Leave,
-    Metrics,
-    Reload,
-)
+from catalog.cluster.requests import ForceLeave, JoinGossip, Leave, Metrics, Reload
 from catalog.interfaces.cli.connection import LOCAL, Local
-from catalog.interfaces.cli.output import (
-    print_text,
-    say,
-)
-from catalog.interfaces.cli.parameters import (
-    Seeds,
-)
+from catalog.interfaces.cli.output import print_text, say
+from catalog.interfaces.cli.parameters import Seeds
 from catalog.wan.requests import ForceLeaveWan, JoinWan
 
 

@@ -30,11 +30,7 @@ from catalog.interfaces.cli.exit_status import (
     USAGE,
     Failure,
 )
-from catalog.interfaces.cli.parameters import (
-    Count,
-    Delay,
-    Seconds,
-)
+from catalog.interfaces.cli.parameters import Count, Delay, Seconds
 from quorumkit.errors import first_error
 
 END_SECONDS: Final = 5.0

@@ -16,11 +16,7 @@ from catalog.features.history.values import HistoryKind
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import Table, say, say_coloured, table
-from catalog.interfaces.cli.parameters import (
-    Count,
-    Stale,
-    consistency,
-)
+from catalog.interfaces.cli.parameters import Count, Stale, consistency
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import CONTROL
 

@@ -11,12 +11,7 @@ from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import Table
-from catalog.interfaces.cli.parameters import (
-    Delay,
-    Seconds,
-    Stale,
-    consistency,
-)
+from catalog.interfaces.cli.parameters import Delay, Seconds, Stale, consistency
 
 HEADER = ("id", "node", "name", "ttl", "behaviour", "lock delay", "index")
 

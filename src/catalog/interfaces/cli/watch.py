@@ -21,9 +21,7 @@ from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
 from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import Table, print_json, print_text
-from catalog.interfaces.cli.parameters import (
-    Count,
-)
+from catalog.interfaces.cli.parameters import Count
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
 
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]

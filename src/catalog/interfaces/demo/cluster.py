@@ -17,8 +17,6 @@ from catalog.interfaces.demo.scene import Scene, ServerState
 from catalog.interfaces.demo.site import HOST, Site, free_port
 from quorumkit.errors import first_error
 
-__all__ = ["AgentProcess", "Cluster"]
-
 LOOK_SECONDS = 0.2
 """The interval for polling each server's state."""
 ANSWER_SECONDS = 2.0

@@ -15,8 +15,6 @@ from catalog.interfaces.demo.site import Site
 from catalog.interfaces.demo.verify import count_lost
 from catalog.wan.requests import Datacenters
 
-__all__ = ["Datacenter", "start_datacenters"]
-
 LOOK_SECONDS = 0.1
 PROVIDER_HOST = 100
 """Providers get the host numbers after this one."""

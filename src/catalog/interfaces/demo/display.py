@@ -14,8 +14,6 @@ from attrs import define
 
 from catalog.interfaces.demo.scene import Scene
 
-__all__ = ["Display", "Lines", "Nothing", "choose", "showing"]
-
 PAINT_SECONDS = 0.2
 STATE_SECONDS = 2.0
 """The interval between status lines while nothing happens."""

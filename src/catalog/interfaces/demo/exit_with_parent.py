@@ -19,8 +19,6 @@ import sys
 import threading
 import time
 
-__all__ = ["main"]
-
 PR_SET_PDEATHSIG = 1
 LOOK_SECONDS = 0.5
 

@@ -12,8 +12,6 @@ from typing import Generic, TypeVar
 
 from attrs import define, field
 
-__all__ = ["Link", "Transit"]
-
 Thing = TypeVar("Thing")
 
 

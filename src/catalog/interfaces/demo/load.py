@@ -14,8 +14,6 @@ from attrs import define, field
 
 import catalog
 
-__all__ = ["Ledger", "Writer", "start_writers", "stop_writers", "value_of"]
-
 ATTEMPT_TIMEOUT_SECONDS = 8.0
 """After this timeout a writer tries another agent. Agents handle leader changes themselves."""
 PAUSE_SECONDS = 0.01

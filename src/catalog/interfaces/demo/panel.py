@@ -14,8 +14,6 @@ from rich.text import Text
 
 from catalog.interfaces.demo.scene import Moment, Scene
 
-__all__ = ["Panel"]
-
 ROLE_STYLES = {
     "leader": "bold green",
     "follower": "cyan",

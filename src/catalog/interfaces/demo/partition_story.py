@@ -17,8 +17,6 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import free_port
 
-__all__ = ["PartitionStory"]
-
 SIDES = {"west": ("west-1", "west-2"), "east": ("east-1", "east-2")}
 STEP_SECONDS = 60.0
 """The time limit for each step."""

@@ -20,8 +20,6 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
-__all__ = ["Child", "ChildDied", "Supervisor"]
-
 LOOK_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300

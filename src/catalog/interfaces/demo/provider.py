@@ -23,8 +23,6 @@ from catalog.config.agent import Address, format_address, parse_address
 from catalog.features.services.checks import HttpCheck
 from catalog.features.services.values import Service
 
-__all__ = ["BODY_BYTES_MAX", "WordServer", "count_words", "main"]
-
 BODY_BYTES_MAX = 4 << 20
 """Longer texts are refused with 413."""
 CHECK_TIMEOUT_SECONDS = 10.0

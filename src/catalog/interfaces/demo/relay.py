@@ -20,8 +20,6 @@ from catalog.config.agent import Address, format_address, parse_address
 from catalog.interfaces.demo.link import Link, Transit
 from rumor.trio.ports import SocketPort, open_sockets
 
-__all__ = ["Gate", "Relay"]
-
 DATAGRAMS_MAX = 10_000
 """The limit on datagrams in transit, over all links."""
 CHUNKS_MAX = 64

@@ -28,8 +28,6 @@ from catalog.interfaces.demo.story import Story
 from catalog.interfaces.demo.wan_story import WanStory
 from quorumkit.errors import first_error
 
-__all__ = ["Options", "run"]
-
 REST_SECONDS = 45.0
 """The time limit for the whole demo, excluding the load phase."""
 WAN_REST_SECONDS = 80.0

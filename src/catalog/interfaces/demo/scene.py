@@ -10,8 +10,6 @@ from attrs import asdict, define, field
 
 from catalog.interfaces.demo.load import Ledger
 
-__all__ = ["ConsumerReport", "Moment", "Scene", "ServerState", "Summary"]
-
 
 @define
 class ServerState:

@@ -9,8 +9,6 @@ from attrs import frozen
 
 from catalog.interfaces.demo.relay import Relay
 
-__all__ = ["HOST", "Site", "free_port"]
-
 HOST = "127.0.0.1"
 PORTS = range(20_000, 30_000)
 """A range below the ephemeral ports, so that outgoing connections cannot take them."""

@@ -19,8 +19,6 @@ from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
 
-__all__ = ["Story"]
-
 START_SECONDS = 20.0
 """The time limit for startup. Python starts slowly on a busy machine."""
 RECOVER_SECONDS = 20.0

@@ -9,8 +9,6 @@ import trio
 import catalog
 from catalog import Catalog, Consistency
 
-__all__ = ["count_lost"]
-
 READERS = 32
 """The number of concurrent reads. They share ReadIndex rounds."""
 ATTEMPTS_MAX = 5

@@ -23,8 +23,6 @@ from catalog.interfaces.demo.relay import Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
 
-__all__ = ["WanStory", "links_between"]
-
 START_SECONDS = 40.0
 """The time limit for startup. Python starts slowly on a busy machine."""
 RECOVER_SECONDS = 15.0

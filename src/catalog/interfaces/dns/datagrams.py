@@ -17,8 +17,6 @@ from attrs import frozen
 from catalog.config.agent import Address
 from quorumkit.listeners import ANY_IPV6
 
-__all__ = ["DatagramSocket", "Query"]
-
 ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 - compared with
 IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
 """Linux' number, which Python 3.11 does not name."""

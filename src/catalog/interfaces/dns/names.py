@@ -23,20 +23,6 @@ from typing import Final, TypeAlias
 
 from attrs import frozen
 
-__all__ = [
-    "AddressName",
-    "Apex",
-    "EmptyNonTerminal",
-    "ForeignName",
-    "Meaning",
-    "NodeName",
-    "QueryName",
-    "ReverseName",
-    "ServiceName",
-    "UnknownName",
-    "parse_name",
-]
-
 IPAddress: TypeAlias = IPv4Address | IPv6Address
 
 KINDS: Final = ("service", "node", "query", "addr")

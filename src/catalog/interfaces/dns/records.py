@@ -14,8 +14,6 @@ from typing import Final
 
 from attrs import field, frozen
 
-__all__ = ["Message", "Record", "to_wire"]
-
 HEADER: Final = struct.Struct("!HHHHHH")
 FIXED: Final = struct.Struct("!HHIH")
 """Type, class, TTL and the length of the data."""

@@ -23,17 +23,6 @@ from dns.rcode import Rcode
 
 from catalog.interfaces.dns.records import Message, Record
 
-__all__ = [
-    "TCP_BYTES_MAX",
-    "UDP_BYTES_MAX",
-    "Rejected",
-    "read_query",
-    "records_of",
-    "refusal_of",
-    "response",
-    "size_max_of",
-]
-
 UDP_BYTES_MIN: Final = 512
 UDP_BYTES_MAX: Final = 4096
 """Size of a datagram, whatever the client accepts: larger ones are fragmented, and often lost."""

@@ -40,8 +40,6 @@ from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
 from catalog.wan.requests import Datacenters
 
-__all__ = ["Found", "Resolver"]
-
 T = TypeVar("T")
 
 CACHED_SECONDS_MAX: Final = 3 * 86400.0

@@ -26,13 +26,7 @@ from catalog.cluster.requests import Members, Role
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.errors import CatalogError, NoServers, StartError
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
-from catalog.interfaces.dns.names import (
-    ForeignName,
-    Meaning,
-    QueryName,
-    ReverseName,
-    parse_name,
-)
+from catalog.interfaces.dns.names import ForeignName, Meaning, QueryName, ReverseName, parse_name
 from catalog.interfaces.dns.records import Message, Record, to_wire
 from catalog.interfaces.dns.replies import (
     TCP_BYTES_MAX,
@@ -49,8 +43,6 @@ from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
 from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host
-
-__all__ = ["DnsServer", "serve_dns"]
 
 log = logging.getLogger("catalog")
 

@@ -14,8 +14,6 @@ from catalog.config.agent import parse_address
 from catalog.errors import ConfigError
 from catalog.limits import strings
 
-__all__ = ["DnsSettings"]
-
 TTL_SECONDS_MAX = 2**31 - 1
 """RFC 2181, section 8."""
 DOMAIN = re.compile(r"(?=.{1,200}$)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?")

@@ -18,10 +18,8 @@ import dns.name
 from attrs import field, frozen
 from dns.rdatatype import RdataType
 
+from catalog.features.services.limits import is_host_name
 from catalog.interfaces.dns.records import Record
-from catalog.limits import is_host_name
-
-__all__ = ["Endpoint", "Zone"]
 
 PRIORITY: Final = 1
 """Priority of all SRV records: clients choose by weight."""

@@ -17,18 +17,6 @@ from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.to_json import Json
 
-__all__ = [
-    "TEMPLATES",
-    "identities_of",
-    "links_of",
-    "policy_json",
-    "preview_json",
-    "role_json",
-    "seconds_of",
-    "template_json",
-    "token_json",
-]
-
 TEMPLATES: Final = {"builtin/service": "service", "builtin/node": "node"}
 """The kinds of identities by the name of the template."""
 

@@ -29,23 +29,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
 
-__all__ = [
-    "create_policy",
-    "create_role",
-    "delete_policy",
-    "delete_role",
-    "policies",
-    "policy",
-    "preview",
-    "role",
-    "roles",
-    "template",
-    "templates",
-    "update_policy",
-    "update_role",
-]
-
-
 # Policies.
 
 

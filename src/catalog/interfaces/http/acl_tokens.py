@@ -45,23 +45,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
 from catalog.interfaces.http.responses import empty, read_headers
 
-__all__ = [
-    "authorize",
-    "bootstrap",
-    "change",
-    "clone",
-    "create_token",
-    "delete_token",
-    "id_of",
-    "login",
-    "replication",
-    "self_",
-    "set_agent_token",
-    "token",
-    "tokens",
-    "update_token",
-]
-
 TTL_SECONDS: Final = (60.0, 86400.0)
 """The shortest and the longest life of a token that expires, as in Consul."""
 FILTERS: Final = ("policy", "role", "authmethod", "servicename")

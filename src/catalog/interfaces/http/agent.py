@@ -35,24 +35,6 @@ from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
 from catalog.limits import INTERVAL_SECONDS_MIN
 
-__all__ = [
-    "checks",
-    "deregister_check",
-    "deregister_service",
-    "fail",
-    "health_by_id",
-    "health_by_name",
-    "maintain_node",
-    "maintain_service",
-    "one_service",
-    "pass_",
-    "register_check",
-    "register_service",
-    "services",
-    "update",
-    "warn",
-]
-
 MISSING_SERVICE: Final = "Missing service ID"
 MISSING_CHECK: Final = "Missing check ID"
 HEALTH_STATUS: Final = {Status.PASSING: 200, Status.WARNING: 429, Status.CRITICAL: 503}

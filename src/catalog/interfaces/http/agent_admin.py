@@ -32,17 +32,6 @@ from catalog.interfaces.http.status import leader_address
 from catalog.interfaces.http.to_json import CONSUL_VERSION
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 
-__all__ = [
-    "force_leave",
-    "join",
-    "leave",
-    "members",
-    "metrics",
-    "reload",
-    "self_",
-    "version",
-]
-
 STATUS: Final = {
     MemberHealth.ALIVE: 1,
     MemberHealth.SUSPECT: 1,

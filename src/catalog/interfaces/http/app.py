@@ -39,8 +39,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.ui import page_routes
 
-__all__ = ["build_app"]
-
 METHODS: Final = ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "TRACE")
 
 ROUTES: Final[dict[str, dict[str, Handler]]] = {

@@ -19,8 +19,6 @@ from starlette.requests import Request
 from catalog.interfaces.http.durations import parse_duration
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = ["BODY_BYTES_MAX", "Fields", "read_bytes", "read_fields", "read_list"]
-
 BODY_BYTES_MAX: Final = 2 * 1024 * 1024
 """Size of a JSON body: that of a transaction holds its values as base64."""
 BODY_SECONDS_MAX: Final = 30.0

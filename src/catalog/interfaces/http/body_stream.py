@@ -12,8 +12,6 @@ from typing import Final
 import trio
 from starlette.types import Message, Receive, Scope
 
-__all__ = ["BodyStream"]
-
 REST_BYTES_MAX: Final = 64 * 1024
 REST_SECONDS: Final = 1.0
 LENGTHS: Final = {b"content-length", b"transfer-encoding"}

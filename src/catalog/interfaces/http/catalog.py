@@ -36,20 +36,6 @@ from catalog.interfaces.http.to_json import (
 )
 from catalog.wan.requests import Datacenters
 
-__all__ = [
-    "datacenters",
-    "deregister",
-    "instances",
-    "lookup",
-    "nodes",
-    "none",
-    "one_node",
-    "register",
-    "services",
-    "services_of_node",
-    "with_tags",
-]
-
 
 async def register(call: Call) -> Response:
     """Register a node, a service and checks without an agent: everything or nothing."""

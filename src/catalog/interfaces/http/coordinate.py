@@ -14,8 +14,6 @@ from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import COORDINATE_FIELDS, Json, coordinate
 from catalog.wan.requests import Datacenters, WanServer
 
-__all__ = ["datacenters", "node", "nodes", "update"]
-
 ORIGIN = (0.0,) * 8
 """The coordinate of a server before the first measurement."""
 

@@ -7,8 +7,6 @@ from starlette.responses import Response
 from catalog.interfaces.http.endpoint import Call, Handler
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = ["config", "connect", "peering"]
-
 
 def _handler(status: int, text: str) -> Handler:
     async def refuse(_: Call) -> Response:

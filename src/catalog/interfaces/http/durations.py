@@ -9,8 +9,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = ["format_duration", "nanoseconds", "parse_duration"]
-
 UNITS: Final = {
     "ns": 1e-9,
     "us": 1e-6,

@@ -25,8 +25,6 @@ from catalog.interfaces.http.errors import HttpError, http_error_of
 from catalog.interfaces.http.options import Options, parse_bool, parse_number, read_options
 from catalog.interfaces.http.responses import empty, error_response, json_response
 
-__all__ = ["Call", "Endpoint", "Handler", "Site"]
-
 log = logging.getLogger("catalog")
 
 T = TypeVar("T")

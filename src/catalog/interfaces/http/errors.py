@@ -23,8 +23,6 @@ from catalog.errors import (
     ServersNeeded,
 )
 
-__all__ = ["NO_LEADER", "HttpError", "http_error_of"]
-
 NO_LEADER: Final = "No cluster leader"
 """Consul's clients look for these words, and for the next ones."""
 NO_PATH: Final = "No path to datacenter"

@@ -15,8 +15,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.responses import read_headers
 from catalog.limits import INTERVAL_SECONDS_MIN
 
-__all__ = ["fire", "listing"]
-
 PAYLOAD_BYTES_MAX = 512
 """Consul's limit. Gossip carries a little less, and its error says so."""
 

@@ -38,15 +38,6 @@ from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = [
-    "check_of",
-    "check_state_of",
-    "is_check",
-    "node_of",
-    "service_of",
-    "status_of",
-]
-
 INTERVAL_SECONDS_MIN: Final = 1.0
 DEREGISTER_SECONDS_MIN: Final = 60.0
 TIMEOUT_SECONDS: Final = 10.0

@@ -25,8 +25,6 @@ from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import plain_host
 
-__all__ = ["Guard"]
-
 log = logging.getLogger("catalog")
 
 READS: Final = {"GET", "HEAD", "OPTIONS"}

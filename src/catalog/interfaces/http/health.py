@@ -21,8 +21,6 @@ from catalog.interfaces.http.to_json import (
     node_checks,
 )
 
-__all__ = ["checks", "in_state", "node", "service"]
-
 STATES: Final = {"any": None} | {status.value: status for status in Status}
 
 

@@ -13,8 +13,6 @@ from starlette.responses import Response
 from catalog.cluster.requests import InspectCluster
 from catalog.interfaces.http.endpoint import Call
 
-__all__ = ["host"]
-
 
 async def host(call: Call) -> Response:
     """Return the memory, the processors, the system and the disk of the agent's machine."""

@@ -21,8 +21,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 from catalog.interfaces.http.to_json import Json
 
-__all__ = ["check", "delete", "get", "listing", "match", "put"]
-
 PREFIX: Final = "intentions/"
 ANY: Final = "*"
 PRECEDENCE: Final = {(False, False): 9, (False, True): 8, (True, False): 6, (True, True): 5}

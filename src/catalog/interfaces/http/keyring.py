@@ -20,8 +20,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty
 
-__all__ = ["install", "listing", "remove", "use"]
-
 
 async def listing(call: Call) -> Response:
     """Return the number of agents that have each key, for the WAN pool and the data centre."""

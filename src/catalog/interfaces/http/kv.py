@@ -19,6 +19,7 @@ from catalog.features.kv.commands import (
     Release,
 )
 from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.sessions.table import UNKNOWN_SESSION
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
@@ -26,9 +27,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty, json_list
 from catalog.interfaces.http.to_json import key_value
-from catalog.limits import VALUE_BYTES_MAX
-
-__all__ = ["delete", "get", "put"]
 
 RAW_HEADERS: Final = {
     "Content-Type": "text/plain",

@@ -19,8 +19,6 @@ from catalog.cluster.requests import InspectAgent
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = ["monitor"]
-
 LEVELS: Final = {
     "trace": logging.DEBUG,
     "debug": logging.DEBUG,

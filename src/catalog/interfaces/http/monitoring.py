@@ -19,8 +19,6 @@ from catalog.interfaces.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import INTERVAL_SECONDS_MIN
 
-__all__ = ["history", "instances", "instances_at", "locks", "overview"]
-
 LIMIT_DEFAULT: Final = 100
 
 

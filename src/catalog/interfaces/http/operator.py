@@ -29,17 +29,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 
-__all__ = [
-    "autopilot_health",
-    "autopilot_state",
-    "raft_configuration",
-    "remove_peer",
-    "rules",
-    "set_rules",
-    "transfer_leader",
-    "usage",
-]
-
 SERF_STATUS: Final = {"alive": "alive", "lost": "failed", "left": "left"}
 MESH_KINDS: Final = (
     "api-gateway",

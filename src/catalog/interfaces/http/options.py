@@ -14,8 +14,6 @@ from starlette.datastructures import Headers, QueryParams
 
 from catalog.interfaces.http.durations import parse_duration
 
-__all__ = ["Options", "parse_bool", "parse_number", "read_options"]
-
 WAIT_SECONDS_DEFAULT: Final = 300.0
 WAIT_SECONDS_MAX: Final = 600.0
 """Consul's limits of a blocking query."""

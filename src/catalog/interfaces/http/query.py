@@ -19,8 +19,6 @@ from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
 from quorumkit.listeners import plain_host
 
-__all__ = ["create", "delete", "execute", "explain", "listing", "one", "replace"]
-
 MISSING = "Missing query ID"
 
 

@@ -10,8 +10,6 @@ from attrs import define
 
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = ["RateExceeded", "RateLimit"]
-
 CLIENTS_MAX: Final = 16_384
 """Clients whose requests are counted; the one that was silent for the longest time is forgotten."""
 

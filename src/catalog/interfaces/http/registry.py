@@ -22,8 +22,6 @@ from catalog.interfaces.http.responses import json_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
 
-__all__ = ["apply", "filter_of", "near_of", "read", "respond_list", "write"]
-
 T = TypeVar("T")
 
 WAIT_SPREAD: Final = 1 / 16

@@ -12,16 +12,6 @@ from starlette.responses import Response
 
 from catalog.interfaces.http.errors import HttpError
 
-__all__ = [
-    "RESPONSE_BYTES_MAX",
-    "empty",
-    "error_response",
-    "in_steps",
-    "json_list",
-    "json_response",
-    "read_headers",
-]
-
 JSON_TYPE: Final = "application/json"
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of a JSON response: a list of some 60,000 services. It is built in memory."""

@@ -36,8 +36,6 @@ from catalog.interfaces.http.unix_socket import open_unix_listener
 from quorumkit.certificates import Certificates
 from quorumkit.listeners import open_tcp_listeners, plain_host
 
-__all__ = ["serve_http"]
-
 log = logging.getLogger("catalog")
 
 HEADER_BYTES_MAX: Final = 32 * 1024

@@ -22,8 +22,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
 
-__all__ = ["create", "destroy", "info", "listing", "of_node", "renew"]
-
 SECONDS_BELOW: Final = 1000
 """A `LockDelay` below this number is in seconds, otherwise in nanoseconds."""
 TTL_SECONDS_MIN: Final = 10.0

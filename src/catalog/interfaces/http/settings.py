@@ -14,8 +14,6 @@ from attrs.validators import instance_of
 from catalog.errors import ConfigError
 from catalog.limits import strings
 
-__all__ = ["HttpSettings"]
-
 FORMS: Final = {
     "socket_mode": (r"(0?[0-7]{3})?", 'octal digits in quotes, such as "660"'),
     "allowed_hosts": (r"[\w.*-]+", 'host names without a port, such as "*.example.com"'),

@@ -17,8 +17,6 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty, read_headers
 from catalog.snapshots import GZIP_BITS, index_of, restore, save
 
-__all__ = ["get", "put"]
-
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 """Size of an uploaded snapshot. It is checked in memory."""
 UPLOAD_SECONDS_MAX: Final = 600.0

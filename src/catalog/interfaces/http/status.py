@@ -9,8 +9,6 @@ from catalog.cluster.operator import Peer, Peers
 from catalog.errors import CatalogError, NoPath
 from catalog.interfaces.http.endpoint import Call
 
-__all__ = ["leader", "leader_address", "peers"]
-
 
 async def leader(call: Call) -> Response:
     """Return the leader's address, or an empty text if there is no leader."""

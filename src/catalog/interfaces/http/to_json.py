@@ -31,32 +31,6 @@ from catalog.features.sessions.values import Session
 from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http.durations import format_duration, nanoseconds
 
-__all__ = [
-    "CATALOG_SERVICE_FIELDS",
-    "CHECK_FIELDS",
-    "CONSUL_VERSION",
-    "COORDINATE_FIELDS",
-    "HEALTH_ENTRY_FIELDS",
-    "NODE_FIELDS",
-    "SERVICE_FIELDS",
-    "SESSION_FIELDS",
-    "Json",
-    "catalog_service",
-    "check",
-    "coordinate",
-    "health_entry",
-    "instance_checks",
-    "key_value",
-    "node",
-    "node_check",
-    "node_checks",
-    "node_service",
-    "node_services",
-    "prepared_query",
-    "service",
-    "session",
-]
-
 Json = dict[str, Any]
 
 CONSUL_VERSION: Final = "1.22.0"

@@ -27,7 +27,7 @@ from catalog.features.kv.commands import (
     ReadTree,
     Release,
 )
-from catalog.features.kv.values import KeyValue
+from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -48,9 +48,6 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
-from catalog.limits import VALUE_BYTES_MAX
-
-__all__ = ["commit"]
 
 READS: Final = (ReadKey, ReadTree)
 NEVER: Final = ExpectIndex("invalid operation", 2**63)

@@ -14,8 +14,6 @@ import trio
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import BACKLOG
 
-__all__ = ["open_unix_listener"]
-
 
 @contextmanager
 def open_unix_listener(path: Path, settings: HttpSettings) -> Iterator[trio.SocketListener]:
