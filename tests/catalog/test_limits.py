@@ -11,6 +11,7 @@ from catalog.features.kv.commands import PutKey
 from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.services.checks import HttpCheck, TcpCheck, TtlCheck
 from catalog.features.services.values import Node, Service
+from catalog.limits import clip
 
 REFUSED: list[tuple[Callable[[], Any], str]] = [
     (lambda: Service(""), "Service.name must have 1 to 1024 characters"),
@@ -93,7 +94,7 @@ def test_names_and_tags_may_hold_any_text() -> None:
 
 def test_output_is_cut() -> None:
     """A check's output longer than the limit is cut, not refused: the result still counts."""
-    assert len(limits.clip("x" * 5000)) == 4096
+    assert len(clip("x" * 5000)) == 4096
 
 
 def test_metadata_is_copied_sorted_and_sealed() -> None:
