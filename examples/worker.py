@@ -62,7 +62,7 @@ def lifespan_of(
 ) -> Callable[[object], AbstractAsyncContextManager[None]]:
     """Return the application's lifespan. In production use `JournalStorage` and `TcpLinks`.
 
-    In production also end the process when the server fails: see docs/embedding.md.
+    In production also end the process when the server fails: see docs/guides/event-loops.md.
     """
 
     @asynccontextmanager

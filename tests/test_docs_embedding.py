@@ -10,7 +10,10 @@ from pathlib import Path
 import pytest
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
-PAGES = ("embedding.md",)
+PAGES = (
+    "embedding.md",
+    *sorted(f"guides/{page.name}" for page in DOCS.glob("guides/*.md")),
+)
 BLOCK = r"<!-- example: (\w+) -->\n```python\n((?:(?!```).)*)```\n\n```text\n(.*?)```"
 EXAMPLES = [
     pytest.param(code, printed, id=f"{page}-{name}")

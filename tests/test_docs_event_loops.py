@@ -1,4 +1,4 @@
-"""The examples for asyncio and threads in docs/embedding.md run as written."""
+"""The examples for asyncio and threads in docs/guides/event-loops.md run as written."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from quorum import JournalStorage, Members, MemoryNetwork, StorageError
 from quorum.batteries import Counter
 from quorum.testing import FaultyDisk
 
-TEXT = (Path(__file__).resolve().parent.parent / "docs" / "embedding.md").read_text()
+TEXT = (Path(__file__).resolve().parent.parent / "docs/guides/event-loops.md").read_text()
 EXAMPLES = dict(re.findall(r"<!-- example: (\w+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
 
 
