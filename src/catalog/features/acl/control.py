@@ -5,7 +5,7 @@ Without access control the handlers stay as they are, and requests cost nothing 
 
 from __future__ import annotations
 
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from attrs import evolve
@@ -51,8 +51,12 @@ class AccessControl(Guard):
         self._acl = acl
 
     def _resolver(self) -> Resolver:
-        server = self._node.server
-        return self.remote if server is None else server.part(ServerGuard).resolver
+        return self.remote if self._node.server is None else self._server_guard.resolver
+
+    @cached_property
+    def _server_guard(self) -> ServerGuard:
+        assert self._node.server is not None, "it is only used on a running server"
+        return self._node.server.part(ServerGuard)
 
     def set_report_only(self, *, enabled: bool) -> None:
         """Switch between logging denials and enforcing them."""

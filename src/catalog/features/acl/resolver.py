@@ -21,7 +21,7 @@ import quorum
 from catalog import Access, Ask, NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
-from catalog.features.acl.tables import TOKEN_TABLE, AccessTables
+from catalog.features.acl.tables import ACCESS_TABLES, TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
 
 if TYPE_CHECKING:
@@ -88,8 +88,11 @@ class ReplicaResolver:
     _initial: str = ""
     """The configured management token, which a new leader creates in a moment."""
     _callers: dict[str, Holder] = Factory(dict)
-    _known: tuple[int, int] | None = None
-    """`Store.restored` and the index of the tables when the callers were made."""
+    """The holders by secret, until a token, a policy or a role changes."""
+
+    def __attrs_post_init__(self) -> None:
+        for table in ACCESS_TABLES:
+            self._server.db.attach(table.topic(), self._callers.clear)
 
     async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """See `Resolver.find`."""
@@ -113,12 +116,9 @@ class ReplicaResolver:
         return caller
 
     def _find(self, secret: str) -> Holder | None:
-        store = self._server.db
-        table = AccessTables(store)
-        if self._known != (state := (store.restored, table.index)):
-            self._callers, self._known = {}, state
         caller = self._callers.get(secret)
         if caller is None:
+            table = AccessTables(self._server.db)
             token = table.by_secret(secret)
             if token is None:
                 return None

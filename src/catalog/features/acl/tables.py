@@ -75,11 +75,6 @@ class AccessTables:
     _db: Store
 
     @property
-    def index(self) -> int:
-        """Index of the last change."""
-        return max(self._db[table].index for table in ACCESS_TABLES)
-
-    @property
     def bootstrap(self) -> int:
         """Index of the last bootstrap; 0: there was none."""
         last = self._db[BOOTSTRAP_TABLE].get()
