@@ -77,7 +77,8 @@ class Registry(Store):
 
     def _set_contents(self, contents: Any) -> None:
         super()._set_contents(contents)
-        contents[SERVICE_TABLE]._changes.limit = self._changes_max
+        if SERVICE_TABLE in contents:
+            contents[SERVICE_TABLE]._changes.limit = self._changes_max
 
     def drain(self) -> set[Topic]:
         """Return the topics that have changed since the last call."""
