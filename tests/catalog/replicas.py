@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import trio
 
 from catalog.features.services.queries import GossipServices
@@ -51,7 +53,7 @@ class LocalReplica:
         self._failed.set()
         self._failed = trio.Event()
 
-    def do(self, *commands: Command) -> None:
+    def do(self, *commands: Command[Any]) -> None:
         """Apply commands."""
         for answer in self._write(self.registry, *commands):
             assert answer.ok, answer.detail

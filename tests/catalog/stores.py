@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from catalog import STANDARD, Applied, Batch, Command, Feature, Store, Transaction
+from catalog import STANDARD, Applied, Batch, Command, Content, Feature, Store, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.kv.commands import ReadKey
@@ -29,6 +29,12 @@ decode = SCHEMA.decode
 COMMANDS = tuple(kind for one in FEATURES for kind in one.commands if not kind.internal)
 """The single commands that clients can send."""
 OPERATIONS = tuple(kind for kind in COMMANDS if not kind.reads_only)
+
+
+def registry_of(table: Content[Any]) -> Registry:
+    """Return the registry that a table belongs to."""
+    assert isinstance(table.db, Registry)
+    return table.db
 
 
 def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = None) -> list[Applied]:
@@ -118,7 +124,9 @@ class Registry(Store):
     def changes(self, name: str, after: int) -> tuple[Change, ...] | None:
         """Return the changes of a service after an index; `None`: they are forgotten."""
         found = self[SERVICE_TABLE].changes(BY_SERVICE, name, after)
-        return found and tuple(Change(one.index, one.kind, one.row) for one in found)
+        return (
+            None if found is None else tuple(Change(one.index, one.kind, one.row) for one in found)
+        )
 
     def delta(self, name: str, after: int | None) -> Delta:
         """Return what a subscriber to a service gets."""

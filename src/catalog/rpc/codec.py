@@ -83,9 +83,13 @@ def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
     return (_validating() if validate else _trusting()).structure(plain, kind)
 
 
-@cache
-def tag_of(kind: type) -> str:
+def tag_of(kind: Any) -> str:
     """Return the tag of a class: its `KIND`, or else `register-node` for `RegisterNode`."""
+    return _tag_of(kind)
+
+
+@cache
+def _tag_of(kind: Any) -> str:
     words = re.sub(r"(?<=[a-z])(?=[A-Z])", "-", kind.__name__).lower()
     return tag if isinstance(tag := vars(kind).get("KIND"), str) else words
 
@@ -319,7 +323,7 @@ class Cache(dict[Any, Any]):
         self[key] = value
 
 
-def _encode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any], Any]:
+def _encode_once(kind: Any, converter: Any) -> Callable[[Any], Any]:
     """Return a hook that embeds values as bytes, and caches these."""
     plain = converter.gen_unstructure_attrs_fromdict(kind)
     encodings = Cache()
@@ -334,7 +338,7 @@ def _encode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any], Any]:
     return encoded
 
 
-def _decode_once(kind: Any, converter: Cbor2Converter) -> Callable[[Any, Any], Any]:
+def _decode_once(kind: Any, converter: BaseConverter) -> Callable[[Any, Any], Any]:
     """Return a hook that reads the result of `_encode_once`, and caches the values."""
     inline = structure_hook(kind, converter)
     values = Cache()

@@ -250,9 +250,10 @@ class Table(BaseTable[Row, Rows[Row]]):
         visible: Callable[[Row], Need] | None = None,
         watch_needs: Callable[[str, str], Iterable[Need]] | None = None,
     ) -> None:
-        if not (has(row) and inspect(row).is_frozen):
+        kind: Any = row
+        if not (has(kind) and inspect(kind).is_frozen):
             raise TypeError(f"the rows of table {name!r} need a class with @attrs.frozen")
-        fields = fields_dict(row)
+        fields = fields_dict(kind)
         if key and key not in fields and not hasattr(row, key):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
         if indexes.keys() & {"", KEY}:

@@ -170,7 +170,7 @@ def shown(default: Any) -> Any:
 def stored_classes() -> set[type]:
     """Return the classes of all values in log entries and snapshots."""
     store = Registry()
-    todo = list(store.schema.commands.values())
+    todo: list[Any] = list(store.schema.commands.values())
     for table in store.tables.values():
         todo += [table.row, store[table].head_type, store[table].part_type]
     found = set()

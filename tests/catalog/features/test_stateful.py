@@ -151,7 +151,7 @@ steps = st.one_of(
     st.builds(ExpectHolder, keys, sessions),
     st.builds(ExpectAbsent, keys),
 )
-commands: st.SearchStrategy[Command] = st.one_of(
+commands: st.SearchStrategy[Command[Any]] = st.one_of(
     operations,
     operations,
     st.builds(Batch, st.lists(operations, min_size=1, max_size=4)),
@@ -438,7 +438,7 @@ class RegistryMachine(RuleBasedStateMachine):
             found.append((value.instances if isinstance(read, Lookup) else value, index, topics))
         return found, registry[KEY_TABLE].swept_index
 
-    def check_model(self, index: int, stamp: int, command: Command, ok: bool) -> None:
+    def check_model(self, index: int, stamp: int, command: Command[Any], ok: bool) -> None:
         """Do the same to the model, and compare the answer."""
         match command:
             case Batch(parts):

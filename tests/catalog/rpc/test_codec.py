@@ -142,7 +142,7 @@ transactions = st.builds(
         st.builds(Batch, st.lists(operations, min_size=1, max_size=3)),
     )
 )
-def test_commands_round_trip(command: Command) -> None:
+def test_commands_round_trip(command: Command[Any]) -> None:
     """Any command decodes to itself, and to the same bytes again."""
     payload = encode(command)
 

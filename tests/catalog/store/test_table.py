@@ -215,7 +215,7 @@ def test_triggers_that_never_end_cost_one_command() -> None:
     assert (Refusal.FAILED, ()) == (applied.refusal, store[table].all())
 
 
-@pytest.mark.parametrize("row", [Job("a", 7), Job(7, "w1"), Worker("w1"), Job("a", None)], ids=repr)
+@pytest.mark.parametrize("row", [Job("a", 7), Job(7, "w1"), Worker("w1"), Job("a", None)], ids=repr)  # type: ignore[arg-type]
 def test_a_row_that_a_snapshot_could_not_restore_is_not_stored(row: Any) -> None:
     """The command fails at once, with everything that it had done."""
     store, applied = run(lambda db: (db[WORKERS].put(Worker("w1")), db[JOBS].put(row)))
@@ -248,7 +248,7 @@ def test_tables_change_only_in_log_entries(db: Store) -> None:
 
 @frozen
 class Timed(Command[None]):
-    since: float
+    since: float  # type: ignore[assignment, misc]
 
 
 @frozen
@@ -262,7 +262,7 @@ class Later(Command[None]):
         (Feature("x", [Table("jobs", Job, "id")]), "table 'jobs' is declared twice"),
         (Feature("x", [], [make_class("Put", [], (Command,))]), "command 'put' is declared twice"),
         (Feature("x", [], [make_class("Batch", [], (Command,))]), "rename yours"),
-        (Feature("x", [], [Job]), "derive it from catalog.Command"),
+        (Feature("x", [], [Job]), "derive it from catalog.Command"),  # type: ignore[list-item]
         (Feature("x", [], [Timed]), "Timed.since is a field"),
     ],
 )
@@ -303,7 +303,7 @@ def test_indexes_and_changes_follow_the_rows(entries) -> None:
             new, now, _ = db.find(query)
             assert was <= now == restored.find(query)[1]
             assert new == old or now == db.applied
-            copy = {row.name: row for row in old}
+            copy: dict[str, Any] = {row.name: row for row in old}
             for change in db[WORKERS].changes(query.index, query.value, was):
                 copy[change.row.name] = None if change.kind is ChangeKind.REMOVED else change.row
             assert set(new) == set(filter(None, copy.values()))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
@@ -42,7 +43,7 @@ from catalog.features.services.commands import (
 from catalog.features.services.values import CheckState, Node, Service
 from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
-from catalog.store.command import Applied, Refusal
+from catalog.store.command import Applied, Command, Refusal
 from catalog.store.transactions import Transaction
 from tests.catalog.stores import Registry
 
@@ -164,7 +165,7 @@ def test_the_delay_holds_within_a_transaction(full: Registry, write: Write) -> N
     ],
 )
 def test_a_missing_value_fails_the_transaction(
-    full: Registry, step: object, refusal: Refusal
+    full: Registry, step: Command[Any], refusal: str
 ) -> None:
     """A failed read or condition fails it, here without a log entry."""
     transaction = Transaction([step])

@@ -176,7 +176,7 @@ async def test_a_new_feature_waits_for_all_servers(autojump_clock):
     "request_",
     [
         Write(Reset()),
-        Write(Add("eight")),
+        Write(Add("eight")),  # type: ignore[arg-type]
         Write(Encoded(b"noise")),
         Write(RaiseVersions({"counters": 9})),
         Write(Batch([Add(1), RaiseVersions({"counters": 9})])),

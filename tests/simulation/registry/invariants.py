@@ -30,6 +30,7 @@ from math import inf
 
 from attrs import define, field, frozen
 
+from catalog import Store
 from catalog.features.kv.values import KeyValue
 from catalog.features.services.values import Instance, Service, View
 from catalog.features.sessions.values import Session
@@ -152,9 +153,9 @@ class Invariants:
         """Some machine's clock jumped ahead."""
         self.jumps.append((self.now(), seconds))
 
-    def compare(self, name: str, registry: Registry) -> None:
+    def compare(self, name: str, registry: Store) -> None:
         """Compare a whole replica with the reference registry."""
-        if registry.to_bytes() != self.truth.to_bytes():
+        if b"".join(registry.snapshot()) != self.truth.to_bytes():
             raise Violation("Replica", f"{name} differs at {registry.applied}")
 
     def _check_stamp(self, index: int, stamp: int) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
-from attrs.validators import deep_iterable, instance_of, max_len, min_len
 
 from catalog import FILTERED, WRITE, Command, Need, Query, Table, request
 from catalog.features.coordinates.values import Coordinate
@@ -36,14 +35,23 @@ def _forget_with_node(db: Store, old: NodeView | Instance | None, new: object) -
         db[COORDINATE_TABLE].delete(old.node.name)
 
 
+def _tuple(coordinates: Iterable[Coordinate]) -> tuple[Coordinate, ...]:
+    return tuple(coordinates)
+
+
 @frozen
 class SetCoordinates(Command[None]):
     """Store the network coordinates of nodes; unknown nodes are left out."""
 
-    coordinates: tuple[Coordinate, ...] = field(
-        converter=tuple,
-        validator=deep_iterable(instance_of(Coordinate), [min_len(1), max_len(COORDINATES_MAX)]),
-    )
+    coordinates: tuple[Coordinate, ...] = field(converter=_tuple)
+
+    @coordinates.validator
+    def _check_coordinates(self, _attribute: object, value: tuple[object, ...]) -> None:
+        if not 0 < (count := len(value)) <= COORDINATES_MAX:
+            raise ValueError(f"a command has 1 to {COORDINATES_MAX} coordinates, not {count}")
+        for one in value:
+            if not isinstance(one, Coordinate):
+                raise TypeError(f"a command cannot contain {one!r}, only coordinates")
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""

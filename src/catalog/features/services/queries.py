@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -146,13 +147,12 @@ def arranged(
         return tuple(found)
     positions = db[db.tables["coordinates"]]
 
-    def distance(one: OnNode) -> float:
+    def distance(here: Any, one: OnNode) -> float:
         there = positions.get(one.node.name)
         return inf if here is None or there is None else here.distance(there)
 
     with db.untracked():  # positions change all the time, and must not wake the readers
-        here = positions.get(near)
-        return tuple(sorted(found, key=distance))
+        return tuple(sorted(found, key=partial(distance, positions.get(near))))
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)

@@ -346,7 +346,7 @@ def _watch_needs(index: str, value: str) -> tuple[Need, ...]:
     return services, Need("node", READ, below=True)
 
 
-SERVICE_TABLE: Final = BaseTable(
+SERVICE_TABLE: Final[BaseTable[Instance, ServiceTable]] = BaseTable(
     "services", Instance, "key", ServiceTable, watch_needs=_watch_needs
 )
 

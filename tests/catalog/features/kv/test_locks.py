@@ -64,7 +64,7 @@ def held(registry: Registry, write: Write) -> Registry:
     return registry
 
 
-def refusal(write: Write, registry: Registry, command: object, stamp: int = 1000) -> Refusal | None:
+def refusal(write: Write, registry: Registry, command: object, stamp: int = 1000) -> str | None:
     """Return why a command is refused."""
     (answer,) = write(registry, command, stamp=stamp)
     return answer.refusal

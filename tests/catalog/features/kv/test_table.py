@@ -17,7 +17,7 @@ from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.store.command import Command, Refusal
 from catalog.store.content import KEY, PREFIX
-from tests.catalog.stores import Registry, commit, tables_of, undone, write
+from tests.catalog.stores import Registry, commit, registry_of, tables_of, undone, write
 
 
 @pytest.fixture
@@ -30,9 +30,11 @@ def table() -> KeyTable:
 
 def entry(table: KeyTable, index: int, *commands: Command[Any], stamp: int = 0) -> list[str]:
     """Apply commands that must succeed as one entry; return the keys that it changed, sorted."""
-    table.db.drain()
+    registry_of(table).drain()
     assert commit(table.db, index, *commands, stamp=stamp).ok
-    return sorted(key for name, index, key in table.db.drain() if (name, index) == ("keys", KEY))
+    return sorted(
+        key for name, index, key in registry_of(table).drain() if (name, index) == ("keys", KEY)
+    )
 
 
 def with_session() -> KeyTable:
@@ -156,9 +158,9 @@ def test_a_snapshot_brings_the_table_back() -> None:
     """A table from a snapshot answers as the one that made it, tombstones included."""
     table = with_session()
     write(table.db, PutKey("a", b""), PutKey("a/b", b""), Acquire("held", b"", "s"), DeleteKey("a"))
-    copy = table.db.copy()[KEY_TABLE]
+    copy = registry_of(table).copy()[KEY_TABLE]
 
-    assert table.db.to_bytes() == copy.db.to_bytes()
+    assert registry_of(table).to_bytes() == registry_of(copy).to_bytes()
     assert copy.index_of(KEY, "a") == 6
     assert copy.keys("") == ("a/b", "held")
     assert copy.held("s") == ("held",)

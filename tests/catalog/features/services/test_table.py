@@ -42,7 +42,7 @@ from catalog.features.services.values import (
 )
 from catalog.store.changes import ChangeKind
 from catalog.store.command import Command, Refusal
-from tests.catalog.stores import Registry, commit, tables_of, undone, write
+from tests.catalog.stores import Registry, commit, registry_of, tables_of, undone, write
 
 N1, N2 = Node("n1", "10.0.0.1"), Node("n2", "10.0.0.2")
 WEB = Service("web", "w", checks=[TtlCheck(5, id="c")])
@@ -81,9 +81,11 @@ class Effects:
 
 def entry(table: ServiceTable, index: int, *commands: Command[Any]) -> Effects:
     """Apply commands that must succeed as one entry."""
-    table.db.drain()
+    registry_of(table).drain()
     assert commit(table.db, index, *commands).ok
-    groups = sorted(topic[1:] for topic in table.db.drain() if topic[0] == SERVICE_TABLE.name)
+    groups = sorted(
+        topic[1:] for topic in registry_of(table).drain() if topic[0] == SERVICE_TABLE.name
+    )
     names = [name for kind, name in reversed(groups) if kind == BY_SERVICE]
     return Effects(
         [(name, one) for name in names for one in table.changes(BY_SERVICE, name, index - 1)],
@@ -416,13 +418,13 @@ def test_a_node_is_shown_with_its_health_and_instances(table: ServiceTable) -> N
 def test_a_snapshot_brings_the_table_back(table: ServiceTable) -> None:
     """A table from a snapshot answers, and goes on, as the one that made it."""
     write(table.db, SetNodeHealth("n1", FINE.status))
-    copy = table.db.copy()[SERVICE_TABLE]
+    copy = registry_of(table).copy()[SERVICE_TABLE]
 
     assert table.view("web") == copy.view("web")
     assert table.node("n1") == copy.node("n1")
     for one in (table, copy):
         assert refusal(one, SetCheck("n1", "c", Status.WARNING)) is None
-    assert table.db.to_bytes() == copy.db.to_bytes()
+    assert registry_of(table).to_bytes() == registry_of(copy).to_bytes()
 
 
 def test_a_node_and_a_service_have_indexes_of_their_own(table: ServiceTable) -> None:
