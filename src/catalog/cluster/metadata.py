@@ -105,7 +105,7 @@ def _split_features(text: str) -> dict[str, int]:
 
 def lacks(features: Mapping[str, int], required: Mapping[str, int]) -> str:
     """Name the required features and versions that a server does not support; empty: none."""
-    return " and ".join(
+    return ", ".join(
         f"version {version} of the feature {name!r}"
         if name in features
         else f"the feature {name!r}"

@@ -215,7 +215,8 @@ async def test_a_voters_name_is_not_given_away(agents):
     """While its owner lives or may come back, a newcomer of that name has to wait."""
     servers = await agents.start_three(autopilot=RULES)
     digest = (await servers["s1"].info())["epoch"]
+    features = servers["s2"].node.agents.me.metadata.features
     with pytest.raises(Unavailable, match="a voter is called 's2'"):
-        await servers["s1"].ask(AddServer("s2", digest))
+        await servers["s1"].ask(AddServer("s2", digest, features))
     with pytest.raises(ValueError, match="this is"):
         await servers["s1"].ask(AddServer("s9", "another"))
