@@ -74,11 +74,9 @@ class Server(_Closable, ServerFacade[AsyncioCallers]):
         return succeeded(await self.callers.wait(lambda reply: start(command).then(reply)))
 
     async def look(self, function: Callable[[], T]) -> T:
-        """Call a function in the trio thread, between two commands, and return its result.
-
-        So it sees the state machine at one moment. It must not wait. After `read_barrier` the read
-        is linearizable.
-        """
+        """See `quorum.Server.look`. Unless the machine has a thread, the function must not wait."""
+        if self._has_thread:
+            return await self.callers.run(lambda: self.inner.look(function), writes=False)
         return await self.callers.wait(immediate(function))
 
     propose_many = awaited(quorum.Server.propose_many)
@@ -140,10 +138,16 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
     async def peek(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """See `quorum.Replica.peek`."""
+        """See `quorum.Replica.look`. Here `peek` and `look` are the same."""
+        if self.server._has_thread:  # noqa: SLF001 - of the same module
+            return await self.callers.run(
+                lambda: self.inner.look(question, *args, **kwargs), writes=False
+            )
         return await self.callers.wait(
             immediate(lambda: self.inner.peek(question, *args, **kwargs))
         )
+
+    look = peek
 
     def watch(
         self, question: Callable[Concatenate[S, P], T], *args: P.args, **kwargs: P.kwargs

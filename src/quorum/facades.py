@@ -50,6 +50,10 @@ class ServerFacade(Facade[C, Server]):
         """See `quorum.Server.applied_index`."""
         return self.inner.applied_index
 
+    @property
+    def _has_thread(self) -> bool:
+        return self.inner._loop.host.thread is not None  # noqa: SLF001 - its facade
+
 
 class SessionFacade(Facade[C, Session]):
     """The attributes of `quorum.Session`."""

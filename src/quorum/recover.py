@@ -132,11 +132,12 @@ def describe(plan: Plan) -> Iterator[str]:
 
 
 def copy_files(directory: Path, copy: Path) -> None:
-    """Copy the journal and the snapshots into a new folder; after an error there is none."""
+    """Copy the journal and the state into a new folder; after an error there is none."""
     copy.mkdir(mode=0o700)
     try:
         for name in data_files(RealDisk(), directory):
-            shutil.copy(directory / name, copy / name)
+            source = directory / name
+            (shutil.copytree if source.is_dir() else shutil.copy)(source, copy / name)
     except BaseException:
         shutil.rmtree(copy, ignore_errors=True)
         raise

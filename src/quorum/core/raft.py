@@ -111,6 +111,7 @@ class Raft:
         random: Random,
         machine_version: int = 1,
         searching: bool = False,
+        applied: Index = 0,
     ) -> None:
         """Start as a follower (§5.2) from the recovered state.
 
@@ -118,6 +119,8 @@ class Raft:
         that is to be added later starts with none. `random` must differ between servers.
         `machine_version` is the highest version of commands that the machine here understands. With
         `searching` a server with an empty log starts no election before the event `SearchEnded`.
+        `applied` is the last entry of a machine that has kept its state on disk. It is 0, or an
+        entry from the snapshot's mark on; `Restore` and `Apply` are then left out up to there.
         """
         log = Log(recovered.mark, recovered.entries, recovered.base_term)
         self._state = state = State(
@@ -132,13 +135,15 @@ class Raft:
             machine_version=machine_version,
             identity=Identity(recovered.server_id),
             searching=searching,
-            commit=log.mark.index,
-            applied=0,
-            applying=log.mark.index,
+            commit=applied or log.mark.index,
+            applied=applied,
+            applying=applied or log.mark.index,
         )
         if config.lease_drift is not None:
             state.heard = now  # a lease granted before a restart must expire first
-        if log.mark.index:
+        if applied:
+            state.unsnapshotted_bytes = log.size(log.mark.index + 1, applied + 1)
+        elif log.mark.index:
             state.out.append(Restore(log.mark))
         identity.note_cluster(state)
         state.restart_election_timer()
@@ -185,6 +190,10 @@ class Raft:
     def snapshot_mark(self) -> SnapshotMark:
         """The mark of the current snapshot."""
         return self._state.log.mark
+
+    def mark_at(self, index: Index) -> SnapshotMark:
+        """Return the mark for a snapshot of an applied entry, from `snapshot_mark` on."""
+        return self._state.log.mark_at(index)
 
     def leased_index(self) -> tuple[Index, float]:
         """See `quorum.core.reads.leased_index`."""

@@ -23,7 +23,7 @@ FULL, CANTOPEN, PROTOCOL and NOTADB."""
 def raise_if_local(error: Exception) -> None:
     """Raise the local error that this exception is, wraps or contains, if there is one."""
     for each in _with_causes(error):
-        if _is_local(each):
+        if is_local(each):
             raise each
 
 
@@ -37,7 +37,8 @@ def describe(error: Exception) -> str:
         return type(error).__name__
 
 
-def _is_local(error: BaseException) -> bool:
+def is_local(error: BaseException) -> bool:
+    """Return whether this exception itself comes from the memory, disk or stack of a server."""
     if isinstance(error, OSError):
         # The system gives an error number. `PermissionError("only for admins")` has none.
         return error.errno is not None or type(error) is OSError

@@ -52,10 +52,12 @@ from quorum.machine.migrations import migrations_of
 from quorum.machine.object_graph import field_names, has_more_values
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
 from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
-from quorum.machine.state_machine import Failed, WithoutResult
+from quorum.machine.sessions import Sessions
+from quorum.machine.state_machine import Failed, WithoutResult, is_in_thread
 from quorum.machine.translation import Untranslatable
 
 S = TypeVar("S")
+R = TypeVar("R")
 
 INLINE_VALUES_MAX = 4000
 """A state of more values is serialized outside the event loop, so that heartbeats continue."""
@@ -67,6 +69,9 @@ _ENVELOPE_DEPTH = 8
 class Replicated(Generic[S]):
     """A `StateMachine` that applies commands by calling the methods of an object."""
 
+    reads_concurrently = False
+    """See `InThread`."""
+
     def __init__(self, state: S, *, call_bytes_max: float = inf) -> None:
         """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
 
@@ -74,7 +79,8 @@ class Replicated(Generic[S]):
             ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
 
         """
-        if not _has_fields(state):
+        fields = self._fields_of(state)
+        if not _has_fields(fields):
             raise ConfigError(
                 f"{state!r:.100} has no fields to make a snapshot of: give an object "
                 f"whose class is decorated with `attrs.define`"
@@ -85,6 +91,8 @@ class Replicated(Generic[S]):
         """The cluster's version at the last applied entry."""
         self.schema: SchemaInForce | None = None
         """The schema that the cluster has recorded; None before the version's first command."""
+        self.in_thread = is_in_thread(type(state))
+        """See `InThread`."""
         self._call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), _generic_class(state))
         if not self._commands:
@@ -96,7 +104,7 @@ class Replicated(Generic[S]):
             command.check()
             schemas[name] = command.arguments_schema
             schemas[result_key(name)] = command.result_schema
-        self._snapshots = ObjectSnapshots(state, _generic_class(state), schemas)
+        self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
         self.schemas = self._snapshots.schemas
         """The schemas of this release."""
         self.migrations = list(_migrations(state, ()))
@@ -110,15 +118,20 @@ class Replicated(Generic[S]):
         While `schema` is None, that is true only if this machine is up to date.
         """
         name, plain = command.name_at(path), command.plain_arguments(self.in_force, args, kwargs)
-        if self.schema is None:
+        schema = self.schema  # the machine's thread may change it
+        if schema is None:
             first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
             return first if len(first) <= self._call_bytes_max else cbor2.dumps([name, plain])
-        if name not in self.schema:
+        if name not in schema:
             raise self._not_upgraded(str(command), "since")
         try:
-            return cbor2.dumps([name, self.schema.write(name, plain)])
+            return cbor2.dumps([name, schema.write(name, plain)])
         except Untranslatable as error:
             raise self._not_upgraded(f"{error} for {command}", "changed") from None
+
+    def look(self, question: Callable[[S], R]) -> R:
+        """Call a function that reads the object."""
+        return question(self.state)
 
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
         """Return the command for `method` of the object at this field path.
@@ -221,6 +234,10 @@ class Replicated(Generic[S]):
 
     # Helpers.
 
+    def _fields_of(self, state: S) -> object:
+        """Return the object whose fields are the state in memory."""
+        return state
+
     def _install(self, state: S, schema: SchemaInForce | None) -> None:
         self.state, self.schema = state, schema
 
@@ -289,6 +306,17 @@ class Replicated(Generic[S]):
         return self._encode_result(name, command, result)
 
 
+def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
+    """Return the state machine for an object with commands. Its `machine` is a `Replicated`.
+
+    A `quorum.sqlite.Database` makes its own.
+    """
+    if make := getattr(state, "_state_machine", None):
+        machine: Sessions = make(call_bytes_max=call_bytes_max, **limits)
+        return machine
+    return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
+
+
 def part_of(state: Any, path: Path) -> Any:
     """Return the object at this field path."""
     return attrgetter(".".join(path))(state) if path else state
@@ -333,5 +361,5 @@ def _migrations(state: Any, path: Path) -> Iterator[tuple[int, Path, Callable[[A
     """Yield the migrations of an object's parts, and then its own."""
     for name in field_names(state.__class__) or ():
         yield from _migrations(getattr(state, name), (*path, name))
-    for version, method in migrations_of(type(state)) if _has_fields(state) else ():
+    for version, method in migrations_of(type(state)) if not path or _has_fields(state) else ():
         yield version, path, method

@@ -53,6 +53,7 @@ from quorum.machine.state_machine import (
     StateMachine,
     WithoutResult,
     check_methods,
+    is_in_thread,
     is_large,
     machine_version,
     migrate_machine,
@@ -119,6 +120,11 @@ class _Session:
     def deadline(self) -> int:
         """The session ends as soon as the cluster clock is past this."""
         return self.heard + self.ttl_ms
+
+    def row(self, key: int) -> Row:
+        """Return the session as it is saved."""
+        results = sorted((number, kept.data) for number, kept in self.results.items())
+        return Row(key, self.ttl_ms, self.heard, self.below, tuple(results))
 
     def acknowledge(self, below: int) -> list[_ResultSlot]:
         """Forget the results of all numbers before this, and return them."""
@@ -232,6 +238,11 @@ class Sessions:
         """That of the wrapped state machine; see `Comparable`."""
         return getattr(self.machine, "digest_format", b"")
 
+    @property
+    def in_thread(self) -> bool:
+        """That of the wrapped state machine; see `InThread`."""
+        return is_in_thread(self.machine)
+
     def is_large(self) -> bool:
         """See `LargeState`."""
         return is_large(self.machine)
@@ -251,16 +262,7 @@ class Sessions:
 
     def snapshot(self) -> SnapshotData:
         """Return a canonical snapshot of sessions and machine, in chunks if the machine's is."""
-        rows = [
-            Row(
-                key,
-                session.ttl_ms,
-                session.heard,
-                session.below,
-                tuple(sorted((number, kept.data) for number, kept in session.results.items())),
-            )
-            for key, session in self._sessions.items()
-        ]
+        rows = [session.row(key) for key, session in self._sessions.items()]
         table = session_image.pack(Image(self._limits, self._clock, tuple(rows)))
         inside = self.machine.snapshot()
         return table + inside if isinstance(inside, bytes) else chain((table,), inside)
@@ -446,6 +448,41 @@ class Sessions:
     def _list_deadlines(self) -> None:
         self._deadlines = [(session.deadline, key) for key, session in self._sessions.items()]
         heapify(self._deadlines)
+
+
+class StoredSessions(Sessions):
+    """Sessions for a subclass that saves each changed row in the transaction of its commands."""
+
+    def __init__(self, machine: StateMachine, **limits: int) -> None:
+        super().__init__(machine, **limits)
+        self._changed: dict[int, Index] = {}
+
+    @property
+    def clock(self) -> int:
+        """The cluster time of the last command, in milliseconds."""
+        return self._clock
+
+    def load(self, clock: int, rows: Sequence[Row]) -> None:
+        """Replace all sessions by saved ones, which are sorted by their last activity."""
+        self._put_in_place(Image(self._limits, clock, tuple(rows)))
+
+    def take_changes(self) -> Iterator[tuple[int, Index, Row | None]]:
+        """Yield ID, last activity and row of each changed session; None for one that has ended."""
+        changed, self._changed = self._changed, {}
+        for key, active in changed.items():
+            session = self._sessions.get(key)
+            yield key, active, None if session is None else session.row(key)
+
+    def _receive(self, index: Index, envelope: bytes) -> _ResultSlot | _DirectReply:
+        decision = super()._receive(index, envelope)
+        if self._sessions:  # a request that changes a session moves it to the end
+            self._changed[next(reversed(self._sessions))] = index
+        return decision
+
+    def _end(self, key: int) -> None:
+        if key in self._sessions:
+            self._changed[key] = 0
+        super()._end(key)
 
 
 def _replacement(answer: Any, error: ValueError) -> Failed | WithoutResult:

@@ -12,6 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from logging import WARNING
+from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, cast, runtime_checkable
 
 from attrs import frozen
@@ -155,6 +156,66 @@ class LargeState(Protocol):
         `Config.fork`). So they must only read memory, and change nothing.
         """
         ...
+
+
+class InThread(Protocol):
+    """An optional interface of a `StateMachine`, or of a replicated object, that may be slow.
+
+    All its methods are then called in one thread of its own, so that heartbeats continue. Read it
+    only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands
+    raise `Overloaded`.
+
+    A machine may also have the attribute `reads_concurrently = True`, so that `Server.look` uses
+    other threads and waits for no command. And it may have a method `interrupt()`, which the event
+    loop calls when the server stops, to end the call under way.
+    """
+
+    in_thread: bool
+    """Set this class attribute to True."""
+
+
+@runtime_checkable
+class OnDisk(Protocol):
+    """An optional interface of a `StateMachine` that keeps its state in files of its own.
+
+    A restart applies only the entries that it lacks, and the log is compacted without a snapshot.
+    It runs `InThread`. It must store `entries.last` atomically with the changes of each `apply`. A
+    crash may lose the newest runs, up to the last `sync`. `restore` must be atomic too; implement
+    `RestoresInChunks` if a snapshot does not fit into memory.
+    """
+
+    def open(self, directory: Path | None) -> Index:
+        """Open the state in this folder, and return the index that it has; 0 if it is new.
+
+        With None the storage has no directory, as in tests. The machine then begins empty, and is
+        used like an ordinary one: in the event loop, with `snapshot` in place of `export`.
+        """
+        ...
+
+    def sync(self, index: Index) -> None:
+        """Store this index, and make the whole state durable. An error stops the server.
+
+        It also follows `migrate` and `after_recovery`. Commit their changes only here, together
+        with the index, so that a crash does not repeat them.
+        """
+        ...
+
+    def export(self) -> Callable[[Path], None]:
+        """Return a function that writes the present state to a new file, for `restore`.
+
+        That function is called in another thread while `apply` continues, and must not see its
+        changes. This happens only for a backup, or for a server that the log cannot catch up.
+        """
+        ...
+
+    def close(self) -> None:
+        """Release the files. This is also called after `open` or any other method has failed."""
+        ...
+
+
+def is_in_thread(machine: object) -> bool:
+    """Return whether a machine asks to run `InThread`."""
+    return getattr(machine, "in_thread", False) is True
 
 
 def as_comparable(machine: StateMachine) -> Comparable | None:

@@ -82,6 +82,8 @@ class Storage(Protocol):
     A storage keeps no more than it needs: when a snapshot becomes current, older snapshots are
     deleted, and so is the part of the log that it has replaced. Of the other snapshots it keeps the
     newest `SPARE_SNAPSHOTS_MAX`.
+
+    An optional attribute `state_directory` names the folder for a machine that is `OnDisk`.
     """
 
     async def load(self) -> Recovered:

@@ -4,6 +4,7 @@
     journal-0000000007       segments of the journal; see `quorum.storage.record_format`
     snapshot-<index>-<term>  see `quorum.storage.snapshot_file`
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
+    state/                   the files of a state machine on disk; see `quorum.OnDisk`
     *.new                    unfinished files; each gets its final name when it is complete
     damaged-1/               files that `quorum.replace` has set aside; the server ignores them
     before-recovery-1/       a copy that `quorum.recover` has made; the same
@@ -71,6 +72,8 @@ FILL_BYTES = 1 << 20
 RESERVE_FILLS = 4
 """The least size of the reserve, in units of `FILL_BYTES`: room for a segment and a small state."""
 
+STATE_FOLDER = "state"
+
 _TEMPORARY = ".new"
 
 
@@ -110,8 +113,9 @@ def read_segments(disk: Disk, directory: Path) -> Iterator[Segment]:
 
 
 def data_files(disk: Disk, directory: Path) -> list[str]:
-    """Return the names of the segments, oldest first, and then those of the snapshots."""
-    return [name for name in disk.names(directory) if name.startswith(("journal-", "snapshot-"))]
+    """Return the names of the segments, oldest first, the snapshots and the `STATE_FOLDER`."""
+    names = disk.names(directory)
+    return [n for n in names if n.startswith(("journal-", "snapshot-")) or n == STATE_FOLDER]
 
 
 def unused_folder(disk: Disk, directory: Path, purpose: str) -> Path:
@@ -359,8 +363,9 @@ class JournalFiles:
         layout, size = self._layout, 0
         if layout.sync:
             path = layout.directory / snapshot_name(self._outline.mark)
-            with suppress(FileNotFoundError), closing(self._disk.open(path)) as snapshot:
-                size = snapshot.size
+            if STATE_FOLDER not in self._disk.names(layout.directory):  # else it is a checkpoint
+                with suppress(FileNotFoundError), closing(self._disk.open(path)) as snapshot:
+                    size = snapshot.size
             self.reserve.fill(RESERVE_FILLS * layout.fill_bytes + size + size // 4)
 
     def _turn(self) -> None:

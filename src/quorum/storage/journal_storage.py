@@ -39,6 +39,7 @@ from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_files import (
     FILL_BYTES,
     SEGMENT_BYTES,
+    STATE_FOLDER,
     JournalFiles,
     Layout,
     Report,
@@ -172,6 +173,8 @@ class JournalStorage:
         outline = Outline(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
         self.node, self.cluster = node, cluster
+        self.state_directory = layout.directory / STATE_FOLDER if disk is None else None
+        """The folder for a state machine that is `OnDisk`; None on a simulated disk."""
         self._layout = layout
         disk = disk if disk is not None else RealDisk()
         self._files = JournalFiles(layout, outline, disk, founding=members)

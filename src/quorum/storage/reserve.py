@@ -27,10 +27,12 @@ class Reserve:
         self._lock = threading.Lock()
 
     def fill(self, size: int) -> None:
-        """Grow the file to this size. If the disk is too small, take half of what is free."""
+        """Bring the file to this size. If the disk is too small, take half of what is free."""
         with self._lock:
             self.is_needed = False
             start = end = self._size()
+            if start > 2 * size:  # the state has shrunk, or has moved to files of its own
+                self._disk.truncate(self._path, size)
             if start >= size:
                 return
             try:

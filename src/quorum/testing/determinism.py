@@ -13,7 +13,13 @@ from typing import Final
 from quorum.core.messages import Entries
 from quorum.errors import MachineFailed
 from quorum.machine.result_codec import encode
-from quorum.machine.state_machine import StateMachine, restore_bytes, snapshot_bytes
+from quorum.machine.state_machine import (
+    OnDisk,
+    StateMachine,
+    as_comparable,
+    restore_bytes,
+    snapshot_bytes,
+)
 
 HASH_SEED: Final = "PYTHONHASHSEED"
 
@@ -23,6 +29,21 @@ CAUSES: Final = (
     "attribute that is no field)"
 )
 """The advice in the error message when replicas diverge."""
+
+
+def opened(machine: StateMachine) -> StateMachine:
+    """Return a machine. If it is `OnDisk`, open it first, without a directory."""
+    if isinstance(machine, OnDisk):
+        machine.open(None)
+    return machine
+
+
+def state_bytes(machine: StateMachine) -> bytes:
+    """Return bytes that are equal for equal states. The files of a machine on disk are not."""
+    if isinstance(machine, OnDisk) and (comparable := as_comparable(machine)) is not None:
+        data = comparable.state_digest()
+        return data if isinstance(data, bytes) else b"".join(data)
+    return snapshot_bytes(machine)
 
 
 def check_machine(make: Callable[[], StateMachine], commands: Sequence[bytes]) -> None:
@@ -54,10 +75,10 @@ def _digests(
     make: Callable[[], StateMachine], commands: Sequence[bytes], *, snapshots: bool
 ) -> list[bytes]:
     """Return the digest of state and result after each command."""
-    machine, digests = make(), []
+    machine, digests = opened(make()), []
     for index, command in enumerate(commands, 1):
         if snapshots:
-            data, machine = snapshot_bytes(machine), make()
+            data, machine = snapshot_bytes(machine), opened(make())
             restore_bytes(machine, data)
         (result,) = machine.apply(Entries(index, (1,), (1000 * index,), b"\x00", (command,)))
         digests.append(_digest(machine, result))
@@ -70,7 +91,7 @@ def _digest(machine: StateMachine, result: object) -> bytes:
         told = encode(result, bytes_max=1 << 30)
     except ValueError:
         told = b""
-    return blake2b(snapshot_bytes(machine) + told, digest_size=8).digest()
+    return blake2b(state_bytes(machine) + told, digest_size=8).digest()
 
 
 @contextmanager

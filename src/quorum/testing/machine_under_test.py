@@ -8,9 +8,10 @@ from typing import Any
 
 from attrs import field, frozen
 
-from quorum.machine.replicated_object import Replicated
+from quorum.machine.replicated_object import Replicated, with_sessions
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import StateMachine
+from quorum.testing.determinism import opened
 from quorum.testing.history import History
 from quorum.testing.simulation.invariants import Violation
 from quorum.testing.simulation.machines import Workload
@@ -71,8 +72,7 @@ def in_sessions(make: Callable[[], Any]) -> Callable[[], StateMachine]:
 
     def made() -> StateMachine:
         machine = make()
-        if not hasattr(machine, "apply"):
-            machine = Replicated(machine)
+        machine = opened(machine if hasattr(machine, "apply") else with_sessions(machine))
         return machine if isinstance(machine, Sessions) else Sessions(machine)
 
     return made

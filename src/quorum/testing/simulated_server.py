@@ -41,6 +41,9 @@ class SimulatedServer:
     _node: Node
     _life: int
 
+    in_thread = False
+    """The simulation has no threads."""
+
     @property
     def id(self) -> NodeId:
         """See `Server.id`."""
@@ -82,6 +85,10 @@ class SimulatedServer:
     ) -> bytes:
         """See `Replicated.encode_call`."""
         return self._machine.encode_call(path, command, args, kwargs)
+
+    def look(self, question: Callable[[Any], S]) -> S:
+        """See `Replicated.look`."""
+        return self._machine.look(question)
 
     def find(self, path: Path, method: Callable[..., Any]) -> Command:
         """See `Replicated.find`."""

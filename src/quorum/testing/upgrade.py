@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from quorum.core.messages import Entries
 from quorum.errors import MachineFailed
-from quorum.machine.replicated_object import Replicated
+from quorum.machine.replicated_object import Replicated, with_sessions
 from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.machine.state_machine import (
+    OnDisk,
     StateMachine,
     machine_version,
     restore_bytes,
@@ -18,6 +19,8 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.machine.translation import Translator
+from quorum.testing.determinism import opened, state_bytes
+from quorum.testing.machine_under_test import without_sessions
 
 _LOST: Final = {
     "field": "was removed or renamed: keep it",
@@ -59,8 +62,8 @@ def check_upgrade(
     problems = []
     if machine_version(after) < machine_version(before):
         problems.append(f"the version is lower than {machine_version(before)}: keep declarations")
-    if isinstance(before, Replicated) and isinstance(after, Replicated):
-        problems += dict.fromkeys(_unsafe_changes(before, after))
+    if (older := _object_of(before)) and (newer := _object_of(after)):
+        problems += dict.fromkeys(_unsafe_changes(older, newer))
     if not problems:
         try:
             problems += _rehearse(old, new, commands)
@@ -74,10 +77,15 @@ def _machine(make: Callable[[], Any]) -> StateMachine:
     if not callable(make):
         raise TypeError(f"give the class {type(make).__name__}, not an object of it")
     made = make()
-    machine: StateMachine = (
-        made if hasattr(made, "apply") and hasattr(made, "restore") else Replicated(made)
-    )
-    return machine
+    if hasattr(made, "apply") and hasattr(made, "restore"):
+        return opened(made)
+    sessions = with_sessions(made)
+    return opened(sessions) if isinstance(sessions, OnDisk) else sessions.machine
+
+
+def _object_of(machine: StateMachine) -> Replicated[Any] | None:
+    inner = without_sessions(machine)
+    return inner if isinstance(inner, Replicated) else None
 
 
 # Declarations.
@@ -142,8 +150,8 @@ def _rehearse(
     for machine in (before, after):
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
-        if isinstance(machine, Replicated) and isinstance(before, Replicated):
-            machine.schema = SchemaInForce(encode_schemas(before.schemas), machine.schemas)
+        if (this := _object_of(machine)) and (older := _object_of(before)):
+            this.schema = SchemaInForce(encode_schemas(older.schemas), this.schemas)
     if not _are_alike(before, after, old, new):
         yield "the releases begin with different states: change the state in a migration"
         return
@@ -165,11 +173,11 @@ def _are_alike(
 ) -> bool:
     """Return whether both states survive the other release, and are equal for the old one."""
     version, ours = machine_version(before), snapshot_bytes(before)
-    if isinstance(after, Replicated) and snapshot_bytes(after) != ours:
+    if _object_of(after) and state_bytes(after) != state_bytes(before):
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))
-    expected = snapshot_bytes(_restored(old, version, ours))
-    return all(snapshot_bytes(_restored(old, version, each)) == expected for each in snapshots)
+    expected = state_bytes(_restored(old, version, ours))
+    return all(state_bytes(_restored(old, version, each)) == expected for each in snapshots)
 
 
 def _restored(make: Callable[[], Any], version: int, snapshot: bytes) -> StateMachine:

@@ -2,14 +2,16 @@
 
 A short run of entries is applied within the step of the loop that committed it, and all its callers
 are woken together. Longer runs, snapshots and restores go through a task that lets other tasks run
-between slices, so that heartbeats are not late. Effects are always performed in order.
+between slices, so that heartbeats are not late. Effects are always performed in order. For
+a machine with a thread of its own everything goes through that task, which waits for the thread.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from itertools import accumulate, count
@@ -23,12 +25,11 @@ from quorum.core.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied, Recovered
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
-from quorum.errors import MachineFailed, StorageError
+from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope
 from quorum.machine.state_machine import (
     RestoresInChunks,
-    StateMachine,
     resume_version,
     switch_version,
 )
@@ -36,6 +37,7 @@ from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
+from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
 
@@ -50,23 +52,29 @@ SLICE_BYTES_MAX = 128 * 1024
 """Entries, and their bytes, that are applied before other tasks may run. A larger entry is a slice
 of its own. Large entries often contain many commands, so their bytes count, too."""
 
+DURABLE_POLL_SECONDS = 0.01
+"""How often a machine on disk looks whether the log has adopted the snapshot that it is to get."""
+
 
 class Applier:
     """Performs the `Apply`, `Restore` and `Snapshot` effects for one state machine."""
 
     def __init__(
         self,
-        machine: StateMachine,
+        host: MachineHost,
         storage: Storage,
         pending: Pending,
         inbox: Inbox,
         snapshots: SnapshotTaker,
         *,
         digests: DigestTaker | None = None,
+        durable_index: Callable[[], Index] | None = None,
     ) -> None:
         self.index: Index = 0
         """The machine has applied all entries up to this one."""
-        self._machine = machine
+        self._host, self._machine = host, host.machine
+        self._is_threaded = host.thread is not None
+        self._durable_index = durable_index
         self._version = 1
         """The version at `index`."""
         self._storage = storage
@@ -85,22 +93,41 @@ class Applier:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         if (
             self._effects
+            or self._is_threaded
             or type(order) is not Apply
             or not _is_one_slice(order.entries)
             or (self._digests and self._digests.due_after(order.entries))
         ):
-            self._effects.append(order)
-            self._has_effects.set()
+            self._enqueue(order)
             return ()
-        self._apply(order.entries)
+        self._report(order.entries, self._results(order.entries))
         return (Applied(self.index),)
+
+    def _enqueue(self, order: Order) -> None:
+        """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
+        effects = self._effects
+        if self._is_threaded and len(effects) > 1:  # the first one is under way
+            match effects[-1], order:
+                case Apply(first), Apply(second) if _is_one_slice(first):
+                    effects.pop()
+                    order = Apply(_joined(first, second))
+        effects.append(order)
+        self._has_effects.set()
+
+    async def resume(self, mark: SnapshotMark) -> None:
+        """Begin after this entry, which a machine on disk has already."""
+        await self._resume_version(mark)
+        self.index = mark.index
+        if self._digests is not None:
+            self._digests.restored(mark)
 
     async def replay(self, found: Recovered) -> None:
         """Restore a storage's snapshot, and apply its whole log, committed or not."""
-        mark, entries = found.mark, found.entries
-        if mark.index:
-            await self._restore(mark)
-        await self._apply_slices(entries.slice(mark.index + 1, entries.last + 1))
+        if kept := self._host.mark_in(found):
+            await self.resume(kept)
+        elif found.mark.index:
+            await self._restore(found.mark)
+        await self._apply_slices(found.entries.slice(self.index + 1, found.entries.last + 1))
 
     async def wait(self, index: Index) -> None:
         """Wait until the machine has applied the entry at `index`."""
@@ -159,20 +186,27 @@ class Applier:
 
     async def _apply_with_digests(self, entries: Entries) -> None:
         while entries and self._digests and (index := self._digests.due_after(entries)):
-            self._apply(entries.slice(entries.first, index + 1))
+            await self._apply(entries.slice(entries.first, index + 1))
             await self._digests.take()
             entries = entries.slice(index + 1, entries.last + 1)
         if entries:
-            self._apply(entries)
+            await self._apply(entries)
 
-    def _apply(self, entries: Entries) -> None:
-        only_commands = entries.only_commands()
-        results = self._apply_commands(entries) if only_commands else self._results(entries)
+    async def _apply(self, entries: Entries) -> None:
+        def apply() -> Sequence[Any]:
+            results = self._results(entries)
+            self._host.index = entries.last
+            return results
+
+        self._report(entries, await self._host.call(apply))
+
+    def _report(self, entries: Entries, results: Sequence[Any]) -> None:
+        """Tell everybody who waits that the machine has applied these entries."""
         self.index = entries.last
         if self._digests is not None:
             self._digests.applied(entries, results)
         self._pending.applied(entries, results)
-        if not only_commands:
+        if not entries.only_commands():
             for index, payload in entries.of_kind(Kind.MEMBERS):
                 if not Members.from_bytes(payload).joint:
                     self._pending.configured(index)
@@ -180,6 +214,8 @@ class Applier:
 
     def _results(self, entries: Entries) -> Sequence[Any]:
         """Return one result for each entry; the machine gets only runs of commands."""
+        if entries.only_commands():
+            return self._apply_commands(entries)
         results: list[Any] = []
         start = entries.first
         for index, kind in enumerate(entries.kinds, entries.first):
@@ -199,6 +235,7 @@ class Applier:
     def _switch_version(self, version: int, index: Index) -> None:
         try:
             switch_version(self._machine, self._version, version, index)
+            self._host.sync(index)
             self._version = version
         except MachineFailed:
             raise
@@ -228,15 +265,15 @@ class Applier:
                 f"restart it"
             )
         seconds = perf_counter() - began
-        if seconds > SLOW_SECONDS:
+        if seconds > SLOW_SECONDS and not self._is_threaded:
             confidential = getattr(self._machine, "confidential", False)
             log_event(
                 WARNING,
                 "slow_apply",
                 "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
                 "(%(command).80r), and this server did nothing else meanwhile, heartbeats "
-                "included: do slow work before a command is proposed, or make the commands "
-                "smaller",
+                "included: make the commands smaller, or give the machine a thread (see "
+                "quorum.InThread)",
                 seconds=seconds,
                 first=run.first,
                 last=run.last,
@@ -244,10 +281,16 @@ class Applier:
             )
         return results
 
-    async def _restore(self, mark: SnapshotMark) -> None:
+    async def _resume_version(self, mark: SnapshotMark) -> None:
         if mark.version != self._version:
-            resume_version(self._machine, mark.version, mark.index)
+            await self._host.call(partial(resume_version, self._machine, mark.version, mark.index))
             self._version = mark.version
+
+    async def _restore(self, mark: SnapshotMark) -> None:
+        is_on_disk = self._host.directory is not None
+        while is_on_disk and self._durable_index and self._durable_index() < mark.index:  # noqa: ASYNC110 - no event
+            await trio.sleep(DURABLE_POLL_SECONDS)
+        await self._resume_version(mark)
         try:
             snapshot = await self._storage.open_snapshot(mark)
         except StorageError:
@@ -255,7 +298,8 @@ class Applier:
                 return
             raise
         try:
-            await self._put_in_place(snapshot)
+            await self._host.check_restorable(mark, snapshot)
+            await self._put_in_place(mark, snapshot)
         except (StorageError, MachineFailed):
             raise
         except Exception as error:
@@ -265,6 +309,9 @@ class Applier:
             ) from error
         finally:
             snapshot.close()
+        if is_on_disk:
+            with suppress(SnapshotFailed):  # this only frees the space of the full snapshot
+                await self._storage.save_snapshot(mark, CHECKPOINT)
         self._pending.skipped(mark.index, mark.term)
         if not mark.members.joint:
             self._pending.configured(mark.index)
@@ -274,18 +321,21 @@ class Applier:
         self._inbox.put(Applied(mark.index))
         self._wake_watchers()
 
-    async def _put_in_place(self, snapshot: StoredSnapshot) -> None:
-        machine = self._machine
-        if not isinstance(machine, RestoresInChunks):
-            machine.restore(await snapshot.read(0, snapshot.size))
-            return
-
+    async def _put_in_place(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
         def chunks() -> Iterator[bytes]:
             for offset in range(0, snapshot.size, CHUNK_BYTES):
                 yield trio.from_thread.run(snapshot.read, offset, CHUNK_BYTES)
 
-        put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
-        put_in_place()
+        def finish() -> None:
+            put_in_place()
+            self._host.sync(mark.index)
+
+        machine = self._machine
+        if isinstance(machine, RestoresInChunks):
+            put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
+        else:
+            put_in_place = partial(machine.restore, await snapshot.read(0, snapshot.size))
+        await self._host.call(finish)
 
     def _skip_to_next_restore(self) -> bool:
         """Drop the effects between the current `Restore` and the next one, if there is one."""
@@ -310,6 +360,16 @@ def _slice_end(entries: Entries, start: int) -> int:
         return start + len(payloads)
     sizes = accumulate(map(len, payloads))
     return start + max(1, bisect_right(list(sizes), SLICE_BYTES_MAX))
+
+
+def _joined(first: Entries, second: Entries) -> Entries:
+    return Entries(
+        first.first,
+        (*first.terms, *second.terms),
+        (*first.stamps, *second.stamps),
+        first.kinds + second.kinds,
+        (*first.payloads, *second.payloads),
+    )
 
 
 def _is_one_slice(entries: Entries) -> bool:

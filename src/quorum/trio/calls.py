@@ -19,8 +19,8 @@ async def encode_call(
     A server that lags, or has just restarted, may not know of an upgrade or of the schema in force.
     """
     try:
-        encoded = machine.encode_call(*call)
-        if machine.schema is not None:
+        schema, encoded = machine.schema, machine.encode_call(*call)
+        if schema is not None and schema is machine.schema:  # a thread may apply meanwhile
             return encoded
     except NotUpgraded:
         pass

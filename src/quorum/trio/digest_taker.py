@@ -28,6 +28,7 @@ from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
 from quorum.machine.state_machine import Comparable, SnapshotData, is_large
 from quorum.trio.inbox import Inbox
+from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
 
 TICK_SECONDS: Final = 0.5
@@ -55,6 +56,7 @@ class DigestTaker:
     def __init__(
         self,
         machine: Comparable,
+        host: MachineHost,
         offloader: Offloader,
         inbox: Inbox,
         *,
@@ -62,7 +64,7 @@ class DigestTaker:
         has_peers: Callable[[], bool],
     ) -> None:
         """With `every` above 0, also take a digest at each multiple of it, in the event loop."""
-        self._machine = machine
+        self._machine, self._host = machine, host
         self._read = machine.state_digest
         self._offloader = offloader
         self._inbox = inbox
@@ -157,7 +159,11 @@ class DigestTaker:
         try:
             encoding = crc32(getattr(self._machine, "digest_format", b""))
             digest = Digest(self._index, b"", self._start, self._results % (1 << 64), encoding)
-            if not self._every and is_large(self._machine):
+            if self._host.thread is not None:
+                data = await self._host.call(self._read)
+                chunks = _cancellable((data,) if isinstance(data, bytes) else data)
+                nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
+            elif not self._every and is_large(self._machine):
                 hashed = await self._offloader.run(lambda: _hash(self._read()))
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):

@@ -51,9 +51,9 @@ from quorum.core.messages import (
 from quorum.core.raft import Raft
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
-from quorum.machine.state_machine import StateMachine, as_comparable
+from quorum.machine.state_machine import as_comparable
 from quorum.net.link import FindsCluster, Link
-from quorum.storage import IncomingSnapshot, Storage
+from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
 from quorum.trio.digest_taker import DigestTaker
@@ -61,6 +61,7 @@ from quorum.trio.full_disk import compact_log
 from quorum.trio.futures import MakeError
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
+from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_sender import SnapshotSender
@@ -75,7 +76,7 @@ class Loop:
     def __init__(
         self,
         core: Raft,
-        machine: StateMachine,
+        host: MachineHost,
         *,
         storage: Storage,
         links: Link,
@@ -85,6 +86,7 @@ class Loop:
         statistics = core.statistics()
         self.id: NodeId = statistics.id
         self.core = core
+        self.host = host
         self.config = config
         self.counters = Counters()
         self.inbox = Inbox()
@@ -93,17 +95,24 @@ class Loop:
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         offloader, digests = Offloader(fork=config.fork), None
-        if (comparable := as_comparable(machine)) is not None:
+        if (comparable := as_comparable(host.machine)) is not None:
             digests = DigestTaker(
                 comparable,
+                host,
                 offloader,
                 self.inbox,
                 every=check,
                 has_peers=lambda: len(core.statistics().members.everyone) > 1,
             )
-        self.snapshots = SnapshotTaker(machine, storage, offloader, self.inbox, self.counters)
+        self.snapshots = SnapshotTaker(host, storage, offloader, self.inbox, self.counters)
         self.applier = Applier(
-            machine, storage, self.pending, self.inbox, self.snapshots, digests=digests
+            host,
+            storage,
+            self.pending,
+            self.inbox,
+            self.snapshots,
+            digests=digests,
+            durable_index=lambda: core.statistics().durable,
         )
         self.announced = Announce(Role.FOLLOWER, statistics.term, None)
         """The latest announcement of role, term and leader."""
@@ -118,7 +127,13 @@ class Loop:
         compact = partial(compact_log, core, self.applier, self.snapshots, config)
         self._writer = StorageWriter(storage, self._deliver, compact)
         self._sender = SnapshotSender(
-            self.id, storage, links, self.snapshots, self.inbox, self.counters
+            self.id,
+            storage,
+            links,
+            self.snapshots,
+            self.inbox,
+            self.counters,
+            export=self.export if host.directory else None,
         )
         self.storage = storage
         self._links = links
@@ -336,6 +351,14 @@ class Loop:
     def stopped(self, peer: NodeId) -> None:
         """See `Receiver.stopped`."""
         self.inbox.put(PeerStopped(peer))
+
+    async def export(self) -> tuple[SnapshotMark, StoredSnapshot]:
+        """Make a full snapshot of a machine on disk, at an entry that the log continues."""
+        while True:
+            await self.applier.wait(self.core.snapshot_mark.index)
+            index, write = await self.host.begin_export()
+            if index >= self.core.snapshot_mark.index:  # else the leader's snapshot has arrived
+                return self.core.mark_at(index), await write()
 
     async def receive_snapshot(self, mark: SnapshotMark) -> IncomingSnapshot:
         """See `Receiver.receive_snapshot`."""

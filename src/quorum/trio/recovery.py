@@ -21,11 +21,12 @@ from quorum.core.log import Log
 from quorum.core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark
 from quorum.errors import ConfigError, MachineFailed, StorageError
 from quorum.log import log_event
-from quorum.machine.state_machine import StateMachine, tell_recovery
+from quorum.machine.state_machine import SnapshotData, tell_recovery
 from quorum.storage import Storage
 from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
 from quorum.trio.inbox import Inbox
+from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.offloader import Offloader
 from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
@@ -68,18 +69,26 @@ def begin_recovery(
 
 
 async def finish_recovery(
-    id: NodeId, machine: StateMachine, storage: Storage, found: Recovered
+    id: NodeId, host: MachineHost, storage: Storage, found: Recovered
 ) -> Recovered:
     """Complete a recovery if one was begun, and return the state with which the server starts."""
     mark = _first_mark(found)
     if mark is None:
         return found
-    inbox = Inbox()
-    taker = SnapshotTaker(machine, storage, Offloader(fork=False), inbox, Counters())
-    await Applier(machine, storage, Pending(Config()), inbox, taker).replay(found)
+    is_told = host.index == mark.index  # a machine on disk, before a crash
+    if not is_told:
+        inbox = Inbox()
+        taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
+        await Applier(host, storage, Pending(Config()), inbox, taker).replay(found)
+
+    def tell() -> SnapshotData:
+        if not is_told:
+            tell_recovery(host.machine, mark.index, mark.stamp)
+        host.sync(mark.index)
+        return host.machine.snapshot() if host.directory is None else CHECKPOINT
+
     try:
-        tell_recovery(machine, mark.index, mark.stamp)
-        await storage.save_snapshot(mark, machine.snapshot())
+        await storage.save_snapshot(mark, await host.call(tell))
     except StorageError:
         raise
     except Exception as error:

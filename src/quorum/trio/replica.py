@@ -12,20 +12,19 @@ from copy import deepcopy
 from functools import partial
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, cast
 
 from attrs import evolve
 from trio import current_time
 
 from quorum.config import Config
 from quorum.core.messages import Index, NodeId
-from quorum.errors import StateDiffers, Stopped
+from quorum.errors import ConfigError, StateDiffers, Stopped
 from quorum.machine.commands import Path, command_of, marked
 from quorum.machine.expiring import Expiring
 from quorum.machine.object_graph import field_names
-from quorum.machine.replicated_object import Replicated, part_of
+from quorum.machine.replicated_object import Replicated, part_of, with_sessions
 from quorum.machine.session_requests import HEADER_BYTES
-from quorum.machine.sessions import Sessions
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
@@ -142,15 +141,31 @@ class Replica(Generic[S]):
         `Unavailable` if no majority answers in time, and `Stopped`.
         """
         await self._session.read_barrier()
-        return self.peek(question, *args, **kwargs)
+        return await self.look(question, *args, **kwargs)
+
+    async def look(
+        self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Like `peek`, but outside the event loop if the object is `InThread` or a `Database`."""
+        if not self._session.machine.in_thread:
+            return self._ask(question, args, kwargs)
+        return await self.server.look(partial(self._ask, question, args, kwargs))
 
     def peek(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Call `question` on the local object, which may be stale, and return its result."""
+        machine = self._session.machine
+        if machine.in_thread and not machine.reads_concurrently:
+            raise TypeError("another thread changes this object: use `await replica.look(...)`")
+        return self._ask(question, args, kwargs)
+
+    def _ask(self, question: Callable[..., R], args: Any, kwargs: Any) -> R:
         if marked(question) is not None:
             raise TypeError(f"{command_of(question)} is a command: use `do`; nothing was changed")
-        return deepcopy(question(self._state, *args, **kwargs))
+        return self._session.machine.look(
+            lambda state: deepcopy(question(part_of(state, self._path), *args, **kwargs))
+        )
 
     def watch(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
@@ -161,7 +176,7 @@ class Replica(Generic[S]):
 
         Of several changes in quick succession only the last may be seen; that one is never missed.
         """
-        return Watch(self.server, lambda: self.peek(question, *args, **kwargs))
+        return Watch(self.server, lambda: self.look(question, *args, **kwargs))
 
     def part(self, choose: Callable[[S], T]) -> Replica[T]:
         """Return the replicated object in one of the fields, which is used like the whole one.
@@ -192,7 +207,7 @@ class Replica(Generic[S]):
 class Watch(Generic[R]):
     """Iterates over the changing results of a query. See `Replica.watch`."""
 
-    def __init__(self, server: Server, ask: Callable[[], R]) -> None:
+    def __init__(self, server: Server, ask: Callable[[], Awaitable[R]]) -> None:
         self._server, self._ask = server, ask
         self._seen: Index = -1
         """The applied index at the last evaluation of the query."""
@@ -206,7 +221,7 @@ class Watch(Generic[R]):
         while True:
             await self._server.wait_applied(self._seen + 1)
             self._seen = self._server.applied_index
-            answer = self._ask()
+            answer = await self._ask()
             if self._answers != [answer]:
                 self._answers = [answer]
                 return answer
@@ -290,13 +305,24 @@ async def open_replica(
 
     """
     timeout = TIMEOUTS_MAX * config.election_timeout if timeout is None else timeout
-    machine = Replicated(state, call_bytes_max=config.command_bytes_max - HEADER_BYTES)
+    sessions = with_sessions(
+        state,
+        call_bytes_max=config.command_bytes_max - HEADER_BYTES,
+        window_max=WINDOW_MAX,
+        result_bytes_max=RESULT_BYTES_MAX,
+    )
+    machine = cast("Replicated[S]", sessions.machine)
+    expiring = [path for path in machine.paths if isinstance(part_of(state, path), Expiring)]
+    if expiring and machine.in_thread:
+        raise ConfigError(
+            "an object with locks or leases cannot be `in_thread`; nothing was started"
+        )
     if machine.uses_moments and config.stamp_interval is None:
         config = evolve(config, stamp_interval=STAMP_INTERVAL)
     async with (
         open_server(
             id,
-            Sessions(machine, window_max=WINDOW_MAX, result_bytes_max=RESULT_BYTES_MAX),
+            sessions,
             storage=storage,
             links=links,
             config=evolve(config, forward=True),
@@ -308,9 +334,8 @@ async def open_replica(
         open_claims(timeout) as claims,
     ):
         session = LocalClient(server, machine, random or Random(), claims)
-        for path in machine.paths:
-            if isinstance(part_of(state, path), Expiring):
-                nursery.start_soon(_expire, Replica(session, path))
+        for path in expiring:
+            nursery.start_soon(_expire, Replica(session, path))
         if isinstance(links, TcpLinks):
             accept_clients(server, links, machine)
         yield Replica(session)

@@ -6,13 +6,13 @@ async with open_server("n1", machine, storage=storage, links=links) as server:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from logging import WARNING
 from math import inf
 from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 import trio
@@ -39,8 +39,11 @@ from quorum.trio.backup_file import write_backup
 from quorum.trio.counters import Counters
 from quorum.trio.futures import Waiter, stopped
 from quorum.trio.loop import Loop
+from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery
 from quorumkit.addresses import parse_address
+
+T = TypeVar("T")
 
 NO_LEADER_SECONDS_MIN = 5.0
 """Time without a leader after which the log has a warning; at least ten election timeouts."""
@@ -108,6 +111,14 @@ class Server:
         waiter = self._pending.read(lease=lease, max_age=max_age)
         index: Index = await waiter.wait()
         return index
+
+    async def look(self, function: Callable[[], T]) -> T:
+        """Call a function between two runs of commands, and return its result.
+
+        So it sees the state machine at one moment. For a machine that is `InThread` it runs outside
+        the event loop, and may be slow. After `read_barrier` the read is linearizable.
+        """
+        return await self._loop.host.look(function)
 
     async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:
         """Change the members of the cluster; return the index of the new configuration.
@@ -341,8 +352,10 @@ def _exchanged(
 async def open_current_snapshot(server: Server) -> tuple[SnapshotMark, StoredSnapshot]:
     """Take and open a snapshot with all commands that were complete before this call."""
     await server.read_barrier()
-    await server.take_snapshot()
     loop = server._loop  # noqa: SLF001 - not a method, because it is not public
+    if loop.host.directory is not None:
+        return await loop.export()
+    await server.take_snapshot()
     mark = loop.core.snapshot_mark
     return mark, await loop.storage.open_snapshot(mark)
 
@@ -418,7 +431,8 @@ async def open_server(
 ) -> AsyncIterator[Server]:
     """Run a server for as long as the `async with` block; leaving it stops the server.
 
-    `machine` must be in its initial state: snapshot and log bring it up to date. The storage is
+    `machine` must be in its initial state: snapshot and log bring it up to date, or, if it is
+    `OnDisk`, its own files and the rest of the log. The storage is
     closed at the end. When the storage, the machine or the link fails, the block is cancelled and
     the error raised. `random` spreads the election timeouts and must differ between servers; by
     default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
@@ -429,12 +443,17 @@ async def open_server(
     higher number takes one at each multiple. These digests block the event loop.
     """
     loop: Loop | None = None
+    host: MachineHost | None = None
     problem: Exception | None = None
     try:
         _check_names(id, storage, links)
         check_methods(machine)
-        resume_version(machine, 1, 0)
-        recovered = await finish_recovery(id, machine, storage, await storage.load())
+        host = MachineHost(machine)
+        await host.call(lambda: resume_version(machine, 1, 0))
+        found = await storage.load()
+        await host.open(storage)
+        recovered = await finish_recovery(id, host, storage, found)
+        kept, config = host.mark_in(recovered), host.adapt(config)
         check_version(machine, recovered.mark.version, recovered.mark.index)
         core = Raft(
             id,
@@ -444,9 +463,12 @@ async def open_server(
             random=random or Random(),
             machine_version=machine_version(machine),
             searching=isinstance(links, FindsCluster),
+            applied=kept.index if kept else 0,
         )
-        loop = Loop(core, machine, storage=storage, links=links, config=config, check=check)
+        loop = Loop(core, host, storage=storage, links=links, config=config, check=check)
         loop.pending.timeout = timeout
+        if kept is not None:
+            await loop.applier.resume(kept)
         async with trio.open_nursery() as nursery:
             try:
                 with trio.CancelScope() as block:
@@ -462,7 +484,11 @@ async def open_server(
                 nursery.cancel_scope.cancel()
     finally:
         with trio.CancelScope(shield=True):
-            await storage.close()
+            try:
+                if host is not None:
+                    await host.close()
+            finally:
+                await storage.close()
         if loop is not None and loop.failure is not None:
             raise loop.failure from problem  # even if the caller was cancelled meanwhile
     if problem is not None:

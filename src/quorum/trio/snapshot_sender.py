@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from logging import ERROR, WARNING
 
 import trio
-from attrs import define, field
+from attrs import define, evolve, field
 
 from quorum.core.effects import SendSnapshot
 from quorum.core.events import SnapshotSent
@@ -19,6 +20,12 @@ from quorum.trio.counters import Counters
 from quorum.trio.inbox import Inbox
 from quorum.trio.snapshot_taker import SnapshotTaker
 
+EXPORT_ATTEMPTS = 3
+"""Transfers of one export, each of which resumes the one before, until a new export is made."""
+
+EXPORT_PAUSE_SECONDS = 1.0
+"""The pause after each failure with an export, because a new one is expensive."""
+
 
 @define
 class SnapshotSender:
@@ -30,6 +37,8 @@ class SnapshotSender:
     taker: SnapshotTaker
     inbox: Inbox
     counters: Counters
+    export: Callable[[], Awaitable[tuple[SnapshotMark, StoredSnapshot]]] | None = None
+    """Makes the snapshot of a machine on disk, for which the storage has only a checkpoint."""
     _transfers: dict[NodeId, trio.CancelScope] = field(factory=dict)
 
     def start(self, order: SendSnapshot, nursery: trio.Nursery) -> None:
@@ -43,17 +52,24 @@ class SnapshotSender:
             scope.cancel()
 
     async def _run(self, order: SendSnapshot) -> None:
-        ok = False
+        sent = None
         with self._transfers[order.to]:
-            ok = await self._send(order)
+            sent = await self._send(order)
+        ok = sent is not None
         del self._transfers[order.to]
         self.counters.snapshots_sent += ok
         self.counters.snapshots_failed += not ok
-        self.inbox.put(SnapshotSent(order.to, order.mark, ok))
+        self.inbox.put(SnapshotSent(order.to, sent or order.mark, ok))
 
-    async def _send(self, order: SendSnapshot) -> bool:
+    async def _send(self, order: SendSnapshot) -> SnapshotMark | None:
+        """Return the mark of the snapshot that has arrived; None after a failure."""
         message = InstallSnapshot(order.term, order.round, order.mark)
         try:
+            if self.export is not None:
+                mark, snapshot = await self.export()
+                with closing(snapshot):
+                    await self._send_export(order.to, evolve(message, mark=mark), snapshot)
+                return mark
             with closing(await self._open_snapshot(order.mark)) as snapshot:
                 await self.links.send_snapshot(order.to, message, snapshot)
         except (OSError, QuorumError) as error:
@@ -67,8 +83,20 @@ class SnapshotSender:
                 peer=order.to,
                 error=str(error),
             )
-            return False
-        return True
+            if self.export is not None:
+                await trio.sleep(EXPORT_PAUSE_SECONDS)
+            return None
+        return order.mark
+
+    async def _send_export(
+        self, to: NodeId, message: InstallSnapshot, snapshot: StoredSnapshot
+    ) -> None:
+        for _ in range(EXPORT_ATTEMPTS - 1):
+            try:
+                return await self.links.send_snapshot(to, message, snapshot)
+            except (OSError, QuorumError):
+                await trio.sleep(EXPORT_PAUSE_SECONDS)
+        return await self.links.send_snapshot(to, message, snapshot)
 
     async def _open_snapshot(self, mark: SnapshotMark) -> StoredSnapshot:
         """Open a snapshot; if it is damaged, replace it first: the state in memory is valid."""

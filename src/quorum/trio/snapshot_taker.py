@@ -4,6 +4,8 @@
 meanwhile. A machine that returns chunks makes them in a thread of the storage, and a `LargeState`
 is read by the `Offloader`. A snapshot that cannot be taken or saved stops nothing: the log keeps
 everything since the last one, the error is logged, and the server tries again after a pause.
+
+For a machine on disk a checkpoint is saved instead (see `quorum.trio.machine_host`).
 """
 
 from __future__ import annotations
@@ -20,11 +22,12 @@ from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
-from quorum.machine.state_machine import SnapshotData, StateMachine, is_large, snapshot_bytes
+from quorum.machine.state_machine import SnapshotData, is_large, snapshot_bytes
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
 from quorum.trio.futures import MakeError, Waiter
 from quorum.trio.inbox import Inbox
+from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.offloader import Offloader
 
 RETRY_SECONDS_MIN = 10.0
@@ -40,13 +43,13 @@ class SnapshotTaker:
 
     def __init__(
         self,
-        machine: StateMachine,
+        host: MachineHost,
         storage: Storage,
         offloader: Offloader,
         inbox: Inbox,
         counters: Counters,
     ) -> None:
-        self._machine = machine
+        self._host, self._machine = host, host.machine
         self._storage = storage
         self._offloader = offloader
         self._inbox = inbox
@@ -82,8 +85,14 @@ class SnapshotTaker:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
+        if self._host.directory is not None:  # a failed sync must stop the server
+            await self._host.call(partial(self._host.sync, mark.index))
+            nursery.start_soon(self._save, mark, CHECKPOINT)
+            return
         try:
-            if is_large(self._machine):
+            if self._host.thread is not None:
+                snapshot = await self._host.call(self._machine.snapshot)
+            elif is_large(self._machine):
                 snapshot = await self._offloader.run(partial(snapshot_bytes, self._machine))
             else:
                 snapshot = self._take_inline()

@@ -35,6 +35,7 @@ from quorum.core.messages import AppendEntries
 from quorum.core.raft import Raft
 from quorum.net.memory import MemoryLink
 from quorum.trio.loop import Loop
+from quorum.trio.machine_host import MachineHost
 
 
 async def outcome_of(ask, *arguments):
@@ -788,7 +789,7 @@ async def test_a_leader_that_is_elected_again_is_a_new_one_to_those_who_wait(
     """In its new term it may lack what a follower passed on in the old one."""
     core = Raft("ann", Recovered(), Config(), now=0.0, random=Random(1))
     links, storage = MemoryNetwork().link("ann"), MemoryStorage()
-    loop = Loop(core, machine, storage=storage, links=links, config=Config())
+    loop = Loop(core, MachineHost(machine), storage=storage, links=links, config=Config())
     for term, doubtful in ((3, False), (3, False), (5, True)):
         loop._announce(Announce(Role.FOLLOWER, term, "bob"))
         assert doubtful == (loop.pending.deadline < inf)

@@ -18,8 +18,8 @@ from attrs import define, field
 
 from quorum.config import Config
 from quorum.core.messages import Members
-from quorum.machine.state_machine import StateMachine, snapshot_bytes
-from quorum.testing.determinism import CAUSES
+from quorum.machine.state_machine import StateMachine
+from quorum.testing.determinism import CAUSES, state_bytes
 from quorum.testing.simulation.clients import Call, Client, Outcome, Session
 from quorum.testing.simulation.differences import describe_difference
 from quorum.testing.simulation.faults import Faults, Pace, draw_config
@@ -313,12 +313,10 @@ class Trial:
                     "State Machine Safety",
                     f"entry {index} gave {results[index]!r}, and {result!r} in a replay: {CAUSES}",
                 )
-        last, replayed = max(world.applied, default=0), snapshot_bytes(machine)
+        last, replayed = max(world.applied, default=0), state_bytes(machine)
         for node in world.nodes.values():
-            if node.up and node.applied >= last and snapshot_bytes(node.machine) != replayed:
-                how = describe_difference(
-                    world.applied, last, snapshot_bytes(node.machine), replayed
-                )
+            if node.up and node.applied >= last and state_bytes(node.machine) != replayed:
+                how = describe_difference(world.applied, last, state_bytes(node.machine), replayed)
                 raise Violation("State Machine Safety", f"{node.id} differs from a replay {how}")
         latest = [node.machine for node in world.nodes.values() if node.up and node.applied >= last]
         world.workload.judge(latest)

@@ -165,21 +165,29 @@ class Service:
         name, plain, schema = _decode_call(call)
         path, query = find_query(self._machine, self._type, name)
         arguments = _convert(name, partial(query.client_arguments, plain, schema), MachineTooOld)
+
+        def ask(state: Any) -> bytes:
+            try:
+                result = query.method(part_of(state, path), **arguments)
+            except Exception as error:
+                raise CommandFailed(f"{type(error).__name__}: {error}") from error
+            answer = query.encode_result(result)
+            if not isinstance(answer, bytes):
+                raise TypeError(f"the result of {query} cannot be encoded")
+            return answer
+
         await self._server.read_barrier()
-        with trio.move_on_after(seconds):
-            while True:
-                self._check_memory()  # one entry or one barrier wakes many readers
-                try:
-                    result = query.method(part_of(self._machine.state, path), **arguments)
-                except Exception as error:
-                    raise CommandFailed(f"{type(error).__name__}: {error}") from error
-                answer = query.encode_result(result)
-                if not isinstance(answer, bytes):
-                    raise TypeError(f"the result of {query} cannot be encoded")
-                if protocol.digest(answer) != seen:
-                    return answer
-                await self._server.wait_applied(self._server.applied_index + 1)
-        return None
+        deadline = trio.current_time() + seconds
+        while True:
+            self._check_memory()  # one entry or one barrier wakes many readers
+            index = self._server.applied_index
+            answer = await self._server.look(partial(self._machine.look, ask))
+            if protocol.digest(answer) != seen:
+                return answer
+            with trio.move_on_at(deadline) as patience:
+                await self._server.wait_applied(index + 1)
+            if patience.cancelled_caught:
+                return None
 
     async def _begin_backup(self, connection: Connection) -> tuple[bytes, int]:
         """Open a new snapshot for this client, and return its mark and its size."""

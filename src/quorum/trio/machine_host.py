@@ -1,0 +1,245 @@
+"""Decides where a state machine runs, and where it keeps its state.
+
+An ordinary machine runs in the event loop, and its snapshots are in the storage. One that is
+`InThread` has a thread of its own, which makes all calls in order.
+
+One that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory. In
+place of a snapshot the storage gets a *checkpoint*: a few bytes that say that the machine has made
+the state at this mark durable. Two rules make each crash safe:
+
+1. The machine is synced before a checkpoint is saved, so the log has all entries that it may lose.
+2. The machine gets entries and snapshots only when they are durable in the storage, so it is never
+   ahead of the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+from threading import Thread
+from typing import Final, TypeVar
+
+import trio
+from attrs import evolve, fields
+
+from quorum.config import Config
+from quorum.core.events import Recovered
+from quorum.core.log import Log
+from quorum.core.messages import Index, SnapshotMark
+from quorum.errors import ConfigError, MachineFailed, QuorumError, SnapshotFailed, StorageError
+from quorum.machine.sessions import Sessions
+from quorum.machine.state_machine import OnDisk, StateMachine, is_in_thread
+from quorum.storage import Storage, StoredSnapshot
+from quorum.storage.disk import RealDisk
+from quorum.storage.worker_thread import WorkerThread
+
+T = TypeVar("T")
+
+CHECKPOINT: Final = b"quorum.checkpoint/1\n"
+"""The data of the snapshot that stands for the state of a machine on disk."""
+
+ON_DISK_DEFAULTS: Final = {
+    "snapshot_entries": 10_000,
+    "snapshot_bytes": 16 << 20,
+    "unapplied_bytes_max": 32 << 20,
+}
+"""Replace the defaults of `Config`. Checkpoints are cheap, so the log in memory can be short."""
+
+SHORT_SECONDS: Final = 0.005
+"""The event loop blocks so long for a call. That saves a wake-up, and leaves the GIL to it."""
+
+CLOSE_SECONDS_MAX: Final = 10.0
+"""Seconds that a stopping server waits for its machine's thread."""
+
+READERS_MAX: Final = 8
+"""Threads for the reads of a machine that allows them beside its commands. Other reads wait."""
+
+_REPAIR: Final = (
+    "Restore the directory as a whole. Or, if a majority of the servers is sound, move it away and "
+    "start this server with an empty one"
+)
+
+
+class MachineHost:
+    """Makes the calls to one state machine."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        if isinstance(machine, Sessions) and isinstance(machine.machine, OnDisk):
+            raise ConfigError(
+                "`Sessions` are kept in memory, so a restart would lose those of a machine on "
+                "disk; nothing was started: use quorum.sqlite, or store request IDs in the machine"
+            )
+        self.machine = machine
+        self.index: Index = 0
+        """The last entry that a machine on disk has. Only its thread changes this."""
+        self.directory: Path | None = None
+        """The folder of a machine on disk; None if its snapshots are in the storage."""
+        self.thread = WorkerThread("state machine") if is_in_thread(machine) else None
+        self._on_disk = machine if isinstance(machine, OnDisk) else None
+        self._readers = trio.CapacityLimiter(READERS_MAX)
+        self._exports = count()
+
+    # Start and stop.
+
+    async def open(self, storage: Storage) -> None:
+        """Open a machine on disk. The storage is loaded, so this process has the directory."""
+        if self._on_disk is None:
+            return
+        self.directory = getattr(storage, "state_directory", None)
+        if self.directory is not None:
+            self.thread = self.thread or WorkerThread("state machine")
+        try:
+            await self.call(self._open)
+        except QuorumError:
+            raise
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r:.300} while opening {self.directory}; nothing "
+                f"was started. {_REPAIR}"
+            ) from error
+
+    def _open(self) -> None:
+        assert self._on_disk is not None
+        if self.directory is not None:
+            RealDisk().make_directory(self.directory)
+            for path in self.directory.glob("export-*"):
+                path.unlink()
+        self.index = self._on_disk.open(self.directory)
+
+    def adapt(self, config: Config) -> Config:
+        """Return the settings, with `ON_DISK_DEFAULTS` if the machine is on disk."""
+        if self.directory is None:
+            return config
+        unchanged = {
+            each.name for each in fields(Config) if getattr(config, each.name) == each.default
+        }
+        return evolve(config, **{n: v for n, v in ON_DISK_DEFAULTS.items() if n in unchanged})  # type: ignore[arg-type]
+
+    def mark_in(self, found: Recovered) -> SnapshotMark | None:
+        """Return the machine's place in this log; None if it is new, or needs the snapshot."""
+        if self.directory is None:
+            return None
+        if self.index > found.entries.last:
+            raise StorageError(
+                f"the state in {self.directory} has entry {self.index}, but the log ends at "
+                f"{found.entries.last}, so they do not belong together; nothing was started. "
+                f"{_REPAIR}"
+            )
+        if self.index < max(1, found.mark.index):
+            return None
+        return Log(found.mark, found.entries, found.base_term).mark_at(self.index)
+
+    async def close(self) -> None:
+        """Interrupt the call under way, if the machine can, and close a machine on disk."""
+        if self.thread is None:
+            return self._close()
+        if interrupt := getattr(self.machine, "interrupt", None):
+            interrupt()
+        closing = self.thread.start(self._close)
+        self.thread.close()
+        with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True):
+            await closing.result()
+        return None
+
+    def _close(self) -> None:
+        if self._on_disk is not None:
+            self._on_disk.close()
+
+    # Calls.
+
+    async def call(self, function: Callable[[], T]) -> T:
+        """Call a function where the machine runs, after all calls that were made before."""
+        if self.thread is None:
+            return function()
+        job = self.thread.start(function)
+        return job.result_now() if job.ends_within(SHORT_SECONDS) else await job.result()
+
+    async def look(self, function: Callable[[], T]) -> T:
+        """Call a function that only reads the machine."""
+        if self.thread is None:
+            return function()
+        if getattr(self.machine, "reads_concurrently", False):
+            return await trio.to_thread.run_sync(
+                function, abandon_on_cancel=True, limiter=self._readers
+            )
+        async with self._readers:  # so that commands wait for a bounded number of reads
+            return await self.thread.start(function).result()
+
+    # Machines on disk.
+
+    def sync(self, index: Index) -> None:
+        """Make a machine on disk durable as of this entry. Call this where the machine runs."""
+        if self._on_disk is None or self.directory is None:
+            return
+        try:
+            self._on_disk.sync(index)
+        except Exception as error:
+            raise MachineFailed(
+                f"the state machine raised {error!r:.300} while syncing {self.directory}. The "
+                "server stops, and the log has all that it acknowledged: free some space or repair "
+                "the disk, then restart"
+            ) from error
+        self.index = index
+
+    async def check_restorable(self, mark: SnapshotMark, snapshot: StoredSnapshot) -> None:
+        """Raise `StorageError` if a snapshot that is to be restored is only a checkpoint."""
+        if snapshot.size == len(CHECKPOINT) and await snapshot.read(0, snapshot.size) == CHECKPOINT:
+            raise StorageError(
+                f"the log begins after entry {mark.index}, but the state machine's own files have "
+                f"only entry {self.index}: they were lost or replaced, and this server stops. "
+                f"{_REPAIR}"
+            )
+
+    async def begin_export(self) -> tuple[Index, Callable[[], Awaitable[StoredSnapshot]]]:
+        """Fix the state of a machine on disk; return its index, and a function that copies it."""
+        machine, directory = self._on_disk, self.directory
+        assert machine is not None
+        assert directory is not None
+
+        def begin() -> tuple[Index, Callable[[Path], None]]:
+            return self.index, machine.export()
+
+        async def copy() -> StoredSnapshot:
+            with _exporting(directory):
+                path = directory / f"export-{next(self._exports)}"
+                return await trio.to_thread.run_sync(_Exported, write, path)
+
+        with _exporting(directory):
+            index, write = await self.call(begin)
+        return index, copy
+
+
+@contextmanager
+def _exporting(directory: Path) -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        raise SnapshotFailed(
+            f"no snapshot could be made in {directory}: {error!r:.300}. This server goes on; the "
+            f"snapshot needs as much free space as the state"
+        ) from error
+
+
+class _Exported:
+    """A `StoredSnapshot` in a file without a name, whose space is freed when it is closed."""
+
+    def __init__(self, write: Callable[[Path], None], path: Path) -> None:
+        try:
+            write(path)
+            self._source = RealDisk().open(path)
+        finally:
+            with suppress(FileNotFoundError):
+                path.unlink()
+        self.size = self._source.size
+
+    async def read(self, offset: int, size: int) -> bytes:
+        try:
+            return await trio.to_thread.run_sync(partial(self._source.read_at, size, offset))
+        except OSError as error:
+            raise StorageError(f"a snapshot cannot be read: {error}") from error
+
+    def close(self) -> None:
+        Thread(target=self._source.close, daemon=True).start()  # freeing gigabytes takes a while

@@ -1,0 +1,284 @@
+"""Commands of a `Database` are atomic and deterministic, and its sessions are in its file."""
+
+from __future__ import annotations
+
+import sqlite3
+
+import cbor2
+import pytest
+from attrs import define
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from quorum import ConfigError, Entries, Failed, MachineFailed, MachineTooOld, command, encode
+from quorum.machine import session_requests as requests
+from quorum.machine.replicated_object import with_sessions
+from quorum.machine.sessions import Sessions
+from quorum.sqlite import Database
+from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
+from tests.quorum.sqlite.shop import Shop, ShopWithPrices
+
+ADD = "INSERT INTO items (name) VALUES ('{}')".format
+
+
+def start(directory=None, kind=Shop, **limits):
+    """Return an open machine."""
+    machine = with_sessions(kind(), **limits)
+    machine.open(directory)
+    return machine
+
+
+def apply(machine, first, *payloads):
+    """Apply one run, with one second between its entries."""
+    count = len(payloads)
+    stamps = tuple(range(1000 * first, 1000 * (first + count), 1000))
+    return machine.apply(Entries(first, (1,) * count, stamps, bytes(count), payloads))
+
+
+def run(*statements, catch=False):
+    """Return a command that runs these statements."""
+    return encode(Shop.run, list(statements), catch=catch)
+
+
+def names(machine):
+    """Return the committed names."""
+    return machine.machine.look(Shop.names)
+
+
+@pytest.mark.parametrize(
+    ("statement", "catch"),
+    [
+        ("INSERT INTO codes VALUES ('x')", False),
+        ("INSERT OR FAIL INTO codes VALUES ('y'), ('x')", False),
+        ("INSERT OR ROLLBACK INTO codes VALUES ('x')", False),
+        ("INSERT OR ROLLBACK INTO codes VALUES ('x')", True),
+    ],
+)
+def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement, catch):
+    """That is so even if SQLite rolls the whole transaction back, and the command goes on."""
+    machine = start()
+    failing = run(ADD("lost"), statement, ADD("lost too"), catch=catch)
+    first = run(ADD("a"), "INSERT INTO codes VALUES ('x')")
+    results = apply(machine, 1, first, failing, run(ADD("b")), failing, run(ADD("c")))
+    assert [False, True, False, True, False] == [isinstance(each, Failed) for each in results]
+    assert ["a", "b", "c"] == names(machine)
+    assert [["x"]] == machine.machine.look(lambda shop: shop.select("SELECT * FROM codes"))
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT CURRENT_TIMESTAMP",
+        "SELECT datetime('NOW')",
+        "SELECT date()",
+        "SELECT strftime('%s')",
+        "SELECT julianday(CAST('now' AS BLOB))",
+        "SELECT datetime(0, 'unixepoch', 'local' || 'time')",
+        "CREATE TABLE t (a DEFAULT CURRENT_TIME); INSERT INTO t DEFAULT VALUES",
+        "SELECT total_changes()",
+        "SELECT sqlite_version()",
+        "COMMIT",
+        "RELEASE quorum_command",
+        "PRAGMA synchronous = OFF",
+        "PRAGMA defer_foreign_keys = ON",
+        "ATTACH ':memory:' AS other",
+        "CREATE TEMP TABLE t (a)",
+        "CREATE TABLE temp.t (a)",
+        "SELECT * FROM quorum_sessions",
+        "DROP TABLE Quorum_State",
+        "CREATE TABLE t (a REFERENCES items DEFERRABLE INITIALLY DEFERRED)",
+    ],
+)
+def test_what_could_differ_between_servers_is_refused(statement):
+    """The command fails with a reason, and has no effect."""
+    machine = start()
+    apply(machine, 1, run(ADD("a")))
+    (result,) = apply(machine, 2, run(ADD("b"), *statement.split("; ")))
+    assert result.reason.startswith("NotSupportedError: ")
+    assert ["a"] == names(machine)
+
+
+def test_the_rest_of_sql_works():
+    """Dates, savepoints, foreign keys, changes of tables and the full-text search are allowed."""
+    machine = start()
+    results = apply(
+        machine,
+        1,
+        run("SELECT date(86400, 'unixepoch', '+1 day'), strftime('%Y', '2001-02-03')"),
+        run(ADD("a"), "SAVEPOINT s", ADD("b"), "ROLLBACK TO s", "SELECT name FROM items"),
+        run("CREATE TABLE t (a REFERENCES items)", "ALTER TABLE t RENAME TO u", "ANALYZE"),
+        run("CREATE INDEX i ON u (date(a))", "SELECT name FROM pragma_table_info('u')"),
+        run("CREATE VIRTUAL TABLE f USING fts5(a)", "INSERT INTO f VALUES ('b c')"),
+        run("SELECT a FROM f WHERE f MATCH 'c'"),
+        run("INSERT INTO u VALUES (99)"),
+    )
+    expected = [[["1970-01-03", "2001"]], [["a"]], [], [["a"]], [], [["b c"]]]
+    assert expected == [cbor2.loads(each) for each in results[:-1]]
+    assert "FOREIGN KEY" in results[-1].reason
+    assert b"b c" in machine.state_digest()
+
+
+STATEMENTS = (
+    "INSERT INTO items (name) VALUES (random() || hex(randomblob(4))) RETURNING name",
+    "INSERT OR IGNORE INTO codes VALUES ('x')",
+    "INSERT OR ROLLBACK INTO codes VALUES ('x')",
+    "DELETE FROM codes",
+    "SELECT last_insert_rowid(), changes()",
+)
+
+REQUESTS = st.one_of(
+    st.builds(requests.open_request, st.sampled_from([2500, 60_000])),
+    st.builds(requests.close_request, st.integers(1, 4)),
+    st.builds(requests.keep_alive_request, st.integers(1, 4), st.integers(1, 2)),
+    *3
+    * [
+        st.builds(
+            requests.command_request,
+            st.integers(1, 4),
+            st.integers(1, 5),
+            st.integers(1, 2),
+            st.lists(st.sampled_from(STATEMENTS), max_size=2).map(lambda each: run(*each)),
+        )
+    ],
+)
+
+
+@settings(max_examples=15, deadline=None)
+@given(st.lists(REQUESTS, min_size=10, max_size=25))
+def test_runs_and_restores_change_no_result_no_row_and_no_session(payloads):
+    """One server applies one run; another continues from its own file after each entry."""
+    payloads = [requests.open_request(60_000)] * 2 + payloads
+    whole, stepwise = start(sessions_max=3), start(sessions_max=3)
+    results = []
+    for index, payload in enumerate(payloads, 1):
+        results += apply(stepwise, index, payload)
+        stepwise.restore(stepwise.snapshot())
+    assert apply(whole, 1, *payloads) == results
+    assert whole.state_digest() == stepwise.state_digest()
+    for machine in (whole, stepwise):
+        machine.machine.snapshot = bytes
+    assert Sessions.snapshot(whole) == Sessions.snapshot(stepwise)
+
+
+def test_a_command_that_is_repeated_after_a_restart_gets_its_first_result(tmp_path):
+    """The index and the sessions were committed with the row, without any sync."""
+    machine = start(tmp_path)
+    request = requests.command_request(1, 1, 1, encode(Shop.add, "a"))
+    _, result = apply(machine, 1, requests.open_request(60_000), request)
+    machine.close()
+    machine = with_sessions(Shop())
+    assert 2 == machine.open(tmp_path)
+    assert [result] == apply(machine, 3, request)
+    assert ["a"] == names(machine)
+    machine.close()
+
+
+@pytest.mark.parametrize("catch", [False, True])
+def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, catch):
+    """The machine raises, so its server stops. Nothing of the run is committed."""
+    machine = start(tmp_path)
+    machine._writer.run("PRAGMA max_page_count = 20")
+    with pytest.raises(sqlite3.OperationalError, match="full"):
+        apply(machine, 1, run(ADD("a")), run("INSERT INTO codes SELECT zeroblob(1e6)", catch=catch))
+    machine.close()
+    machine = with_sessions(Shop())
+    assert (0, []) == (machine.open(tmp_path), names(machine))
+    machine.close()
+
+
+def test_a_table_that_a_command_locks_itself_stops_no_server():
+    """SQLite reports this like a lock of another process, but all servers have the error."""
+
+    class Careless(Shop):
+        @command
+        def drop(self) -> None:
+            for _ in self.db.execute("SELECT * FROM items"):
+                self.db.execute("DROP TABLE codes")
+
+    machine = start(kind=Careless)
+    results = apply(machine, 1, run(ADD("a"), ADD("b"), ADD("c")), encode(Careless.drop))
+    assert "locked" in results[1].reason
+
+
+def test_queries_cannot_write_and_may_use_the_clock():
+    """Their connection is read-only, and has SQLite's own functions."""
+    look = start().machine.look
+    assert look(lambda shop: shop.select("SELECT datetime('now')"))
+    with pytest.raises(sqlite3.OperationalError, match="readonly"):
+        look(lambda shop: shop.select(ADD("a")))
+
+
+def test_state_outside_the_database_and_a_changed_schema_are_refused(tmp_path):
+    """Each would make the servers differ."""
+
+    @define
+    class WithField(Shop):
+        total: int = 0
+
+    class Changed(Shop):
+        schema = f"{Shop.schema} CREATE TABLE more (a)"
+
+    class Invalid(Shop):
+        schema = "CREATE TABEL"
+
+    with pytest.raises((AttributeError, ConfigError), match="table"):
+        with_sessions(WithField())
+    with pytest.raises(AttributeError, match="in a table"):
+        Shop().total = 1
+    with pytest.raises(ConfigError, match="syntax error"):
+        start(kind=Invalid)
+    start(tmp_path).close()
+    changed = with_sessions(Changed())
+    with pytest.raises(MachineTooOld, match="@migration"):
+        changed.open(tmp_path)
+    changed.close()
+
+
+def test_the_simulator_runs_a_database_and_finds_a_command_that_is_not_deterministic(tmp_path):
+    """Clients, invariants and the comparison with a replay work as for other objects."""
+    calls = iter(range(10**9))
+
+    class Careless(Database):
+        schema = Shop.schema
+
+        @command
+        def add(self, name: str) -> None:
+            self.db.execute(ADD(f"{name}{next(calls)}"))
+
+    def workload_for(kind):
+        async def workload(client):
+            name = f"{client.random.random()}"
+            await client.replica.do(kind.add, name)
+            assert kind is Careless or name in await client.replica.read(Shop.names)
+
+        return workload
+
+    def once(shop):
+        assert len(shop.names()) == len(set(shop.names()))
+
+    simulate(Shop, workload=workload_for(Shop), invariant=once, seeds=range(4))
+    with pytest.raises(SimulationFailed, match="not deterministic"):
+        simulate(Careless, workload=workload_for(Careless), seeds=[1], pages=tmp_path)
+
+
+def test_an_upgrade_can_be_rehearsed():
+    """`check_upgrade` accepts a migration, and refuses an edit of the schema."""
+
+    class Edited(Shop):
+        schema = f"{Shop.schema} CREATE TABLE more (a)"
+
+    check_upgrade(Shop, ShopWithPrices, [encode(Shop.add, "pear")])
+    with pytest.raises(MachineFailed, match="in a migration"):
+        check_upgrade(Shop, Edited)
+
+
+async def test_a_cluster_of_databases_runs_on_a_virtual_clock(autojump_clock):
+    """`open_cluster` needs no directory, restarts servers, and copies their states."""
+    async with open_cluster(ShopWithPrices) as cluster:
+        await cluster.replicas["n1"].do(Shop.add, "pear")
+        await cluster.servers["n1"].upgrade(2)
+        await cluster.stop("n2")
+        await cluster.replicas["n1"].do(ShopWithPrices.set_price, "pear", 7)
+        await cluster.start("n2")
+        copies = await cluster.settle()
+    assert [[[7]]] * 3 == [shop.select("SELECT price FROM items") for shop in copies]

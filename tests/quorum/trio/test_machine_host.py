@@ -1,0 +1,181 @@
+"""State machines in a thread of their own, and on disk. These tests use the real clock."""
+
+from __future__ import annotations
+
+import threading
+from typing import ClassVar
+
+import pytest
+import trio
+from attrs import define, evolve
+
+from quorum import (
+    Config,
+    ConfigError,
+    MachineFailed,
+    MemoryNetwork,
+    MemoryStorage,
+    Overloaded,
+    Sessions,
+    command,
+    open_server,
+)
+from quorumkit.durable_files import write_durably
+from tests.quorum.conftest import Journal
+from tests.quorum.sqlite.shop import SMALL_LOG, start_cluster, until
+
+
+class SlowJournal(Journal):
+    """Applies commands only while `running` is set, and notes the threads that call it."""
+
+    in_thread = True
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.running = threading.Event()
+        self.running.set()
+        self.threads = set()
+
+    def __getattribute__(self, name):
+        if name in ("command", "snapshot", "restore"):
+            return lambda *arguments: self._call(getattr(Journal, name), arguments)
+        return super().__getattribute__(name)
+
+    def _call(self, method, arguments):
+        self.threads.add(threading.current_thread().name)
+        self.running.wait()
+        return method(self, *arguments)
+
+    def interrupt(self) -> None:
+        """End the wait."""
+        self.running.set()
+
+
+class FileJournal(Journal):
+    """Writes its file only in `sync`, so that each restart is like a power cut."""
+
+    def open(self, directory):
+        """See `OnDisk`."""
+        self.path, self.applied, self.exports = directory / "journal", 0, 0
+        if not self.path.exists():
+            return 0
+        index, _, state = self.path.read_bytes().partition(b" ")
+        self.restore(state)
+        return int(index)
+
+    def command(self, entry):
+        """Count the command."""
+        self.applied += 1
+        return super().command(entry)
+
+    def sync(self, index):
+        """See `OnDisk`."""
+        write_durably(self.path, b"%d %s" % (index, self.snapshot()))
+
+    def export(self):
+        """See `OnDisk`."""
+        self.exports += 1
+        state = self.snapshot()
+        return lambda path: path.write_bytes(state)
+
+    def close(self):
+        """See `OnDisk`."""
+
+
+COMMANDS = [b"%d" % number for number in range(35)]
+
+
+async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_path):
+    """The leader refuses commands while too many wait, and all accepted ones are applied."""
+    config = evolve(SMALL_LOG, unapplied_bytes_max=10_000)
+    cluster = await start_cluster(nursery, tmp_path, SlowJournal, config=config)
+    leader = await cluster.leader()
+    machine, term = cluster.machines[leader.id], leader.term
+    machine.running.clear()
+    accepted = []
+    for _ in range(10):
+        last = leader.statistics().last_index
+        accepted.append(leader.submit(bytes(1000)))
+        await until(lambda last=last: leader.statistics().commit > last)
+    with pytest.raises(Overloaded):
+        await leader.propose(b"one too many")
+    await trio.sleep(3 * config.election_timeout)
+    machine.running.set()
+    assert list(range(1, 11)) == [await each.wait() for each in accepted]
+    await leader.take_snapshot()
+    assert 10 == await leader.look(lambda: len(machine.commands))
+    assert {term} == {server.term for server in cluster.servers.values()}
+    await cluster.stop(leader.id)
+    await cluster.start(leader.id)
+    await cluster.settle()
+    assert {"state machine"} == machine.threads == cluster.machines[leader.id].threads
+
+
+async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
+    """`peek` would race with the commands, so it names `look`."""
+
+    @define
+    class Counter:
+        in_thread: ClassVar[bool] = True
+        total: int = 0
+
+        @command
+        def add(self, number: int) -> bool:
+            self.total += number
+            return trio.lowlevel.in_trio_run()
+
+    cluster = await start_cluster(nursery, tmp_path, Counter, names=("ann",))
+    ann = cluster.replicas["ann"]
+    assert not await ann.do(Counter.add, 2)
+    assert (2, False) == await ann.read(lambda it: (it.total, trio.lowlevel.in_trio_run()))
+    assert 2 == await anext(ann.watch(lambda it: it.total))
+    with pytest.raises(TypeError, match=r"replica\.look"):
+        ann.peek(lambda it: it.total)
+
+
+async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nursery, tmp_path):
+    """A restart applies only what followed the last sync, and a failed transfer is repeated."""
+    cluster = await start_cluster(nursery, tmp_path, FileJournal)
+    leader = await cluster.leader()
+    machine, (lagging, restarted) = cluster.machines[leader.id], cluster.followers(leader)
+    await cluster.stop(lagging.id)
+    for each in COMMANDS:
+        await leader.propose(each)
+    await cluster.settle()
+    await cluster.stop(restarted.id)
+    await cluster.start(restarted.id)
+    await cluster.settle()
+    assert cluster.machines[restarted.id].applied < 20
+    assert 0 == machine.exports
+
+    link = cluster.links[leader.id]
+    send = link.send_snapshot
+
+    async def fail_once(*_):
+        link.send_snapshot = send
+        raise ConnectionError
+
+    link.send_snapshot = fail_once
+    await cluster.start(lagging.id)
+    assert [COMMANDS] * 3 == [each.commands for each in await cluster.settle()]
+    assert 1 == machine.exports
+
+
+async def test_a_failed_sync_stops_the_server_and_keeps_the_log(nursery, tmp_path):
+    """A second sync could report success for data that the system has dropped."""
+    cluster = await start_cluster(nursery, tmp_path, FileJournal, names=("ann",))
+    await (await cluster.leader()).propose(b"kept")
+    cluster.machines["ann"].path = tmp_path / "missing" / "journal"
+    with pytest.raises(MachineFailed, match="while syncing"):
+        await cluster.servers["ann"].take_snapshot()
+    await cluster.wait_ended("ann")
+    await cluster.start("ann")
+    await until(lambda: [b"kept"] == cluster.machines["ann"].commands)
+
+
+async def test_sessions_in_memory_refuse_a_machine_on_disk():
+    """They would be lost at a restart, and commands would be applied twice."""
+    parts = {"storage": MemoryStorage(), "links": MemoryNetwork().link("ann"), "config": Config()}
+    with pytest.raises(ConfigError, match=r"quorum\.sqlite"):
+        async with open_server("ann", Sessions(FileJournal()), **parts):
+            pass
