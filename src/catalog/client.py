@@ -56,10 +56,6 @@ class Registry(ABC):
     async def ask(self, request: Request[T]) -> T:
         """Send a request, and return the result."""
 
-    async def wait_restart(self) -> None:
-        """Wait until the node has been restarted, and has perhaps lost what it had in memory."""
-        await trio.sleep_forever()
-
     def at(self, datacenter: str) -> Registry:
         """Return the registry of another data centre, with the same methods.
 
@@ -148,10 +144,6 @@ class Scoped(Registry):
         return await self._inner.ask(
             evolve_unchecked(request, **self._fields) if self._fields else request
         )
-
-    async def wait_restart(self) -> None:
-        """See `Registry.wait_restart`."""
-        await self._inner.wait_restart()
 
 
 class Results(AsyncIterator[T], Generic[T]):

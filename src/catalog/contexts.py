@@ -27,7 +27,7 @@ from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_ses
 from catalog.features.kv.queries import Get
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.local.requests import Deregister, Register
+from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import Service
@@ -47,6 +47,8 @@ DEREGISTER_SECONDS = 2.0
 """The timeout for deregistering at the end of `registered`. The agent then continues alone."""
 REGISTER_PAUSE_SECONDS = (0.25, 5.0)
 """The first and the longest pause between attempts to register again."""
+HOLD_PAUSE_SECONDS = (0.25, 0.5)
+"""The range of the pause after a registration has lost its connection to the agent."""
 SESSION_SECONDS = 15.0
 """The default of a session's TTL and lock-delay."""
 
@@ -110,39 +112,51 @@ class ContextManagers(Registry):
     async def registered(self, service: Service) -> AsyncIterator[int]:
         """Register a service during the block.
 
-        The registration is repeated after a restart of the agent. If another process registers the
-        service during the block, as a new release does, the end of the block leaves that one alone.
+        Several processes may register the same ID, such as the workers of a web server, or an old
+        and a new release. The service stays until the last of their blocks ends, and has the
+        definition of the newest one that is left. A process that is killed counts as ended. The
+        registration is repeated after a restart of the agent.
 
-        Leaving takes two seconds at most. If the agent cannot be reached then, the service stays
-        registered: a TTL check with `deregister_critical_after` removes it.
+        Leaving takes two seconds at most. If the agent cannot be reached then, or if the last
+        process is killed, the service stays registered: a TTL check with
+        `deregister_critical_after` removes it.
         """
         owner = f"{time_ns():020}-{uuid4().hex[:8]}"
         request = Register(service, keep=self.is_remote, owner=owner)
+        refused = False
         try:
-            index = await self.ask(request)
-        except ValueError:
-            raise  # it was refused, and nothing changed
-        except BaseException:
-            await self._deregister(service.id, owner)  # the agent may have it, and would keep it
-            raise
-        try:
-            async with background_task(self.nursery, partial(self._register_again, request)):
+            async with background_task(self.nursery, partial(self._hold, request)):
+                try:
+                    index = await self.ask(request)
+                except ValueError:
+                    refused = True  # after any other error the agent may have it, and would keep it
+                    raise
                 yield index
         finally:
-            await self._deregister(service.id, owner)
+            if not refused:
+                await self._deregister(service.id, owner)
+
+    async def _hold(self, request: Register) -> None:
+        """Show the agent that this process lives; register again after each lost connection."""
+        hold = Hold(request.service.id, request.owner)
+        with suppress(CatalogError, ValueError):
+            await self.ask(hold)
+        while True:
+            await trio.sleep(self.random.uniform(*HOLD_PAUSE_SECONDS))
+            async with background_task(self.nursery, partial(self._register_again, request)):
+                with suppress(CatalogError, ValueError):
+                    await self.ask(hold)
 
     async def _register_again(self, request: Register) -> None:
-        """Repeat a registration after each restart of the agent."""
+        pause = pauses(*REGISTER_PAUSE_SECONDS, self.random)
         while True:
-            await self.wait_restart()
-            pause = pauses(*REGISTER_PAUSE_SECONDS, self.random)
-            while True:
-                try:
-                    await self.ask(request)
-                    break
-                except (CatalogError, ValueError) as error:
-                    log.info("service %r is not registered yet: %s", request.service.id, error)
-                    await trio.sleep(next(pause))
+            try:
+                await self.ask(request)
+            except (CatalogError, ValueError) as error:
+                log.info("service %r is not registered yet: %s", request.service.id, error)
+                await trio.sleep(next(pause))
+            else:
+                return
 
     async def _deregister(self, service_id: str, owner: str) -> None:
         with (

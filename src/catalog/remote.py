@@ -60,7 +60,6 @@ class RemoteRegistry(Registry):
         self._servers: list[Address] = []
         self._connections = connections
         self._address = home
-        self._restarted = trio.Event()
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
         self._anyone = Forwarder(
             connections,
@@ -77,20 +76,12 @@ class RemoteRegistry(Registry):
         answer: T = unpacked(await route.ask(request))
         return answer
 
-    async def wait_restart(self) -> None:
-        """See `Registry.wait_restart`."""
-        await self._restarted.wait()
-
     async def watch_agent(self) -> None:
-        """Notice restarts of the agent, and learn which servers there are, until cancelled."""
-        instance, learn_at = "", -inf
+        """Learn from the agent which servers there are, until cancelled."""
+        learn_at = -inf
         while True:
             try:
-                info = unpacked(await self._home.ask(Info(), hold=0.0))
-                if instance not in ("", info.instance):
-                    self._restarted.set()
-                    self._restarted = trio.Event()
-                instance = info.instance
+                await self._home.ask(Info(), hold=0.0)
                 if trio.current_time() >= learn_at:
                     await self._learn_servers()
                     learn_at = trio.current_time() + LEARN_SECONDS

@@ -10,7 +10,7 @@ from attrs import evolve
 
 from catalog.contexts import DEREGISTER_SECONDS, ContextManagers
 from catalog.errors import Indeterminate, NoLeader
-from catalog.features.local.requests import Deregister, Register
+from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
 
 
@@ -27,6 +27,10 @@ class Agent(ContextManagers):
         self.slow: set[type] = set()
 
     async def ask(self, request):
+        if isinstance(request, Hold):
+            await self.restarted.wait()
+            self.restarted = trio.Event()
+            raise Indeterminate("the connection was lost")
         self.asked.append(evolve(request, owner=""))
         self.owners.append(request.owner)
         await trio.sleep(0.01)
@@ -35,10 +39,6 @@ class Agent(ContextManagers):
         if type(request) in self.failures:
             raise self.failures[type(request)]
         return 1
-
-    async def wait_restart(self) -> None:
-        await self.restarted.wait()
-        self.restarted = trio.Event()
 
 
 WEB = Service("web")

@@ -234,6 +234,6 @@ def test_asyncio_is_cancelled_when_it_loses_a_lock(address):
 @pytest.mark.parametrize("facades", [aio, blocking], ids=["aio", "blocking"])
 def test_nothing_is_missing(facades):
     """Every method of a catalog is there."""
-    for_features = {"is_remote", "multiplexed", "wait_restart"}
+    for_features = {"is_remote", "multiplexed"}
     methods = {name for name in dir(Catalog) if name[0].islower()} - for_features
     assert methods <= set(dir(facades.Catalog))

@@ -78,6 +78,7 @@ from catalog.features.local.requests import (
     DeregisterLocalCheck,
     Drain,
     Heartbeat,
+    Hold,
     LocalCheck,
     LocalChecks,
     LocalService,
@@ -181,6 +182,7 @@ EXAMPLES = [
     (Drain("web", False), 7),
     (Lookup("web", max_age=5.0), Reply(View(1, "web", ()), 1, 2.0, cached=True)),
     (Deregister("web"), 8),
+    (Hold("web", "1"), None),
     (RegisterLocalCheck(TtlCheck(5, id="c"), "web"), 9),
     (DeregisterLocalCheck("c"), 9),
     (Heartbeat("web"), None),
@@ -255,6 +257,7 @@ def test_few_requests_may_not_be_repeated():
         TransferLeadership,
         FireEvent,
         Leave,
+        Hold,  # its sender must learn of a lost connection
     } == {one for one in REQUESTS if not one.REPEATABLE}
 
 

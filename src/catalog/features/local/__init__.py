@@ -12,6 +12,7 @@ from catalog.features.local.requests import (
     DeregisterLocalCheck,
     Drain,
     Heartbeat,
+    Hold,
     LocalCheck,
     LocalChecks,
     LocalService,
@@ -26,6 +27,7 @@ LOCAL: Final[Feature] = Feature(
     "local",
     requests=[
         Register,
+        Hold,
         Deregister,
         Drain,
         Maintain,
@@ -46,6 +48,7 @@ __all__ = [
     "DeregisterLocalCheck",
     "Drain",
     "Heartbeat",
+    "Hold",
     "LocalCheck",
     "LocalChecks",
     "LocalService",

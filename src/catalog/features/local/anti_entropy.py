@@ -9,7 +9,9 @@ made, and writes that failed. The agent's disk is written before the catalog
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Final, Protocol
@@ -39,6 +41,7 @@ from catalog.features.local.requests import (
     DeregisterLocalCheck,
     Drain,
     Heartbeat,
+    Hold,
     LocalCheck,
     LocalChecks,
     LocalService,
@@ -123,6 +126,8 @@ class AntiEntropy:
         self._service_wakeups: dict[str, trio.Event] = {}
         """Set when the service of this ID changes."""
         self._checks_wakeup = trio.Event()
+        self._holds: Counter[tuple[str, str]] = Counter()
+        """The number of open `Hold` requests by service ID and owner."""
         self._returning = () if files is None else files.saved.others
         if files is not None:
             self.local.restore(files.saved, files.load_results(), now=self._compare_at)
@@ -136,10 +141,14 @@ class AntiEntropy:
         service, local = request.service, self.local
         if self._publisher is not None:
             service = self._publisher.admit(service)
-        before = local.registrations.get(service.id)
-        if before is not None and request.owner and request.owner < before.owner:
-            return self._index  # another owner has taken over: see `Register.owner`
-        before = evolve(before) if before else Registration()  # a copy, to undo a refusal
+        before = local.registrations.get(service.id) or Registration()
+        if request.owner and request.owner == before.owner and before.service is not None:
+            service = evolve(service, terminating=before.service.terminating)
+        request = evolve(request, service=service)
+        if request.owner and request.owner < before.owner:
+            before.claims[request.owner] = request
+            return self._index
+        before = evolve(before)  # a copy, to undo a refusal
         known = before.service
         if known is None and not is_host_name(service.name):
             log.warning(
@@ -148,32 +157,66 @@ class AntiEntropy:
             )
         if known == service or service.enable_tag_override:
             self._read_again = True  # the catalog's entry may have changed
-        now = trio.current_time()
-        local.register(
-            service, now=now, token=request.acl_token, keep=request.keep, owner=request.owner
-        )
+        self._define(request)
         try:
             return await self._publish(service.id)
         except (Refused, ProtocolError, PermissionDenied):
             if local.service(service.id) == service:
-                if known is None:
-                    local.deregister(service.id)
-                else:
+                local.registrations[service.id].claims.pop(request.owner, None)
+                if known is not None:
+                    now = trio.current_time()
                     local.register(
                         known, now=now, token=before.token, keep=before.keep, owner=before.owner
                     )
+                else:
+                    local.deregister(service.id)
                 self._registrations_changed(service.id)
                 await self._disk.save()
             raise
 
+    @answers(Hold)
+    async def hold(self, request: Hold) -> None:
+        """Wait until the owner ends, and then let the others have its service."""
+        key = request.service_id, request.owner
+        self._holds[key] += 1  # the agent may notice a lost connection only after the next one
+        try:
+            await trio.sleep_forever()
+        finally:
+            self._holds[key] -= 1
+            if not self._holds[key]:
+                del self._holds[key]
+                self._end_claim(*key)
+
     @answers(Deregister)
     async def deregister(self, request: Deregister) -> int:
-        """Deregister a service, unless it belongs to another owner by now."""
+        """Deregister a service, unless the request is that of one owner and another one is left."""
         known = self.local.registrations.get(request.service_id)
-        if known is not None and request.owner and request.owner != known.owner:
-            return self._index
-        self.local.deregister(request.service_id)
+        if known is not None and request.owner:
+            self._end_claim(request.service_id, request.owner)
+        if known is None or not request.owner or (known.owner and not known.claims):
+            self.local.deregister(request.service_id)
         return await self._publish(request.service_id)
+
+    def _define(self, request: Register) -> None:
+        """Give a service the definition of this request."""
+        service, owner, now = request.service, request.owner, trio.current_time()
+        self.local.register(
+            service, now=now, token=request.acl_token, keep=request.keep, owner=owner
+        )
+        if owner:
+            self.local.registrations[service.id].claims[owner] = request
+
+    def _end_claim(self, service_id: str, owner: str) -> None:
+        """Forget an owner; if the service has its definition, it gets that of the next one."""
+        known = self.local.registrations.get(service_id)
+        if known is None:
+            return
+        known.claims.pop(owner, None)
+        if known.claims and known.owner == owner:
+            with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
+                self._define(known.claims[max(known.claims)])
+            self._registrations_changed(service_id)
+            self._wakeup.set()
 
     @answers(Drain)
     async def drain(self, request: Drain) -> int:

@@ -18,7 +18,7 @@ from attrs import Factory, define, evolve
 from catalog import NotRegistered, Role, evolve_unchecked
 from catalog.features.local.health import CheckRun
 from catalog.features.local.persistence import CheckResult, SavedCheck, SavedRegistrations
-from catalog.features.local.requests import LocalCheck
+from catalog.features.local.requests import LocalCheck, Register
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog.features.services.values import GOSSIP, CheckState, Node, Service
@@ -47,7 +47,9 @@ class Registration:
     keep: bool = True
     """True if the registration is kept on disk."""
     owner: str = ""
-    """See `Register.owner`."""
+    """The owner whose definition the service has; see `Register.owner`."""
+    claims: dict[str, Register] = Factory(dict)
+    """The request of each owner that has not ended. They are not saved: owners repeat them."""
     token: str = ""
     """The secret of the token by which it was registered. The catalog is written with it."""
 

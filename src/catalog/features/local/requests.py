@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from attrs import field, frozen
@@ -81,8 +82,27 @@ class Register(Request[int]):
     """True if the agent registers the service again after a restart; this needs a `data_dir`."""
     owner: str = field(default="", kw_only=True, validator=check_optional_name)
     """The process that registers the service, as a text that sorts by the time of its first
-    registration. A registration does not replace one with a later owner, and `Deregister` with an
-    owner does nothing once the service belongs to another one. Empty: neither rule applies."""
+    registration. A service may have several owners: it has the definition of the latest one, and
+    stays until each has deregistered it or has lost its `Hold`. Empty: the request acts alone, and
+    the service belongs to no owner afterwards."""
+
+
+@request(Answerer.AGENT, needs=CHANGE_SERVICE, repeatable=False)
+@frozen
+class Hold(Request[None]):
+    """Show that an owner of a service is alive. It lasts until its sender or its connection ends.
+
+    The owner then gives way to the others, and does not keep the service when they deregister it.
+    """
+
+    service_id: str = field(validator=check_name)
+    owner: str = field(validator=check_name)
+    """See `Register.owner`."""
+
+    @property
+    def wait_seconds(self) -> float:
+        """See `Request.wait_seconds`."""
+        return inf
 
 
 @request(Answerer.AGENT, needs=CHANGE_SERVICE)

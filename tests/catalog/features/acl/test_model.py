@@ -38,7 +38,7 @@ from catalog.features.acl.values import AccessRole, Identity, Policy, Token
 from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Items
 from catalog.features.local.registrar import Registrar
-from catalog.features.local.requests import LocalChecks, LocalServices
+from catalog.features.local.requests import Hold, LocalChecks, LocalServices
 from catalog.features.queries.requests import Queries
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.queries import GetNode
@@ -252,7 +252,8 @@ async def test_all_requests_agree_with_the_model(agents, nursery, default):
 def test_there_is_a_case_for_each_request_command_and_endpoint():
     """A new one must be added to `cases`."""
     every = [case for case, _ in all_cases()]
-    assert set(REQUESTS) == {type(one) for one in every} - {str}
+    endless = {Hold}  # see test_outages.py
+    assert set(REQUESTS) - endless == {type(one) for one in every} - {str}
     assert set(COMMANDS) == {type(one) for some in cases.STEPS.values() for one in some}
     untried = {one for handlers in ROUTES.values() for one in handlers.values()}
     patterns = {compile_path(f"/{path}")[0]: handlers for path, handlers in ROUTES.items()}

@@ -497,6 +497,8 @@ async def test_the_first_owner_does_not_deregister_the_second(
     assert new == anti_entropy.local.service("web")
 
     await anti_entropy.deregister(Deregister("web", owner="2"))
+    assert old == anti_entropy.local.service("web")
+    await anti_entropy.deregister(Deregister("web", owner="1"))
     assert {} == catalog.statuses()
 
 

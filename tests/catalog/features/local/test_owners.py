@@ -1,0 +1,85 @@
+"""Several processes register one service, as the workers of a web server do."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+
+import pytest
+import trio
+
+import catalog
+from catalog import Service
+from catalog.features.local.requests import Hold, Register
+
+OLD, NEW = Service("web", port=1), Service("web", port=2)
+
+
+@pytest.fixture
+async def agent(agents):
+    """An agent that needs no other one."""
+    return await agents.start("a", serverless=True)
+
+
+async def ports(agent) -> list[int]:
+    """Return the ports of the instances of `web`."""
+    return [one.service.port for one in (await agent.lookup("web")).instances]
+
+
+def has(agent, *wanted: int):
+    """Return a test for `eventually`."""
+
+    async def test() -> bool:
+        return list(wanted) == await ports(agent)
+
+    return test
+
+
+async def own_until_killed(address: str, service: Service, owner: str, *, task_status) -> None:
+    """Register a service; the end of this task closes the connection without a deregistration."""
+    with trio.CancelScope() as scope:
+        async with catalog.connect(address) as client, trio.open_nursery() as nursery:
+            nursery.start_soon(client.ask, Hold(service.id, owner))
+            await client.ask(Register(service, owner=owner))
+            await client.info()
+            task_status.started(scope)
+
+
+@pytest.mark.parametrize(("first", "left"), [(0, NEW), (1, OLD)], ids=["older", "newer"])
+async def test_a_service_stays_until_its_last_owner_ends(agent, first, left):
+    """It has the definition of the owner that is left."""
+    async with (
+        catalog.connect(agent.address) as client,
+        AsyncExitStack() as older,
+        AsyncExitStack() as newer,
+    ):
+        await older.enter_async_context(client.registered(OLD))
+        await newer.enter_async_context(client.registered(NEW))
+        assert [NEW.port] == await ports(agent)
+        await (older, newer)[first].aclose()
+        assert [left.port] == await ports(agent)
+    assert [] == await ports(agent)
+
+
+async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nursery):
+    """The other owner gets its definition back, and its end removes the service."""
+    async with agent.registered(OLD):
+        process = await nursery.start(own_until_killed, agent.address, NEW, "9")
+        assert [NEW.port] == await ports(agent)
+        process.cancel()
+        await eventually(has(agent, OLD.port))
+    assert [] == await ports(agent)
+
+
+async def test_a_registration_without_an_owner_outlasts_the_owners(agent):
+    """Nobody has asked to remove it."""
+    async with agent.registered(OLD):
+        await agent.register(NEW)
+    assert [NEW.port] == await ports(agent)
+
+
+async def test_an_owner_that_registers_again_does_not_end_the_draining(agent):
+    """It does so by itself after a lost connection."""
+    await agent.ask(Register(OLD, owner="1"))
+    await agent.drain("web")
+    await agent.ask(Register(OLD, owner="1"))
+    assert [] == await ports(agent)
