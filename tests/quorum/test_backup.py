@@ -138,6 +138,26 @@ async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins
             assert old < new
 
 
+async def test_a_client_with_a_long_lease_notices_a_restore_in_time(tmp_path, monkeypatch):
+    """The next holder does not wait for that whole lease."""
+    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT_MAX", 3.0)
+    (port,), file, ended = free_ports(1), tmp_path / "backup", trio.Event()
+
+    async def hold_for_ever(client, task_status):
+        with suppress(quorum.ClusterRecovered):
+            async with hold(client, lease=600):
+                task_status.started()
+                await trio.sleep_forever()
+        ended.set()
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client, trio.open_nursery() as nursery:
+        async with serve(MemoryStorage(members=ALONE), port, Lock):
+            await client.backup(file)
+            await nursery.start(hold_for_ever, client)
+        async with serve(await restored(file), port, Lock) as lock, hold(lock, lease=600):
+            assert ended.is_set()
+
+
 def test_a_recovery_revokes_the_tokens_in_the_backup():
     """Their holders may have lost the lock since."""
     locks = Locks()

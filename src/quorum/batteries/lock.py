@@ -14,7 +14,8 @@ to the protected resource, which must reject tokens below the highest one it has
 
 **A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
 starts no block until its own lease has passed since the recovery, or `RECOVERY_WAIT_MAX` if that is
-less. All tokens from before are revoked, and the new ones are higher.
+less. A client renews often enough to notice the recovery in that time, however long its lease is.
+All tokens from before are revoked, and the new ones are higher.
 """
 
 from __future__ import annotations
@@ -59,6 +60,9 @@ RECOVERY_WAIT_MAX: Final = LEASE
 
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
+
+RETRY_SECONDS: Final = 0.25
+"""The pause after a request has failed. A server whose state differs refuses without any delay."""
 
 RELEASE_SECONDS: Final = 1.0
 """Timeout in seconds for releasing the lock at the end of the block."""
@@ -201,6 +205,8 @@ class _LockReference:
         self._kind: Any = Lock if name is None else Locks
         self._names = () if name is None else (name,)
         self._holder, self.lease = holder, lease
+        self.period = (min(lease, RECOVERY_WAIT_MAX) if isinstance(lock, Client) else lease) / 3
+        """Seconds between two renewals."""
 
     def trusted_until(self, asked: float) -> float:
         """Return the time until which a lease lasts at least, if it was asked for at `asked`."""
@@ -212,6 +218,7 @@ class _LockReference:
             with suppress(SessionExpired, Unavailable):  # an outage does not fail the caller
                 token, left = await self._lock.do_or_undo(self._try, self._give_back)
                 return token, left
+            await trio.sleep(RETRY_SECONDS)
 
     async def wait_free(self, seconds: float) -> None:
         """Wait until the lock is released, or until a lease of so many seconds has ended."""
@@ -225,6 +232,7 @@ class _LockReference:
         while True:
             with suppress(SessionExpired, Unavailable):
                 return bool(await self._lock.do(self._kind.renew, *self._names, token, self.lease))
+            await trio.sleep(min(RETRY_SECONDS, self.period))
 
     async def release(self, token: int) -> None:
         """Release the lock if a majority answers soon; otherwise its lease will expire."""
@@ -343,10 +351,10 @@ async def _refresh(lock: _LockReference, token: int, asked: float) -> float | No
 
 
 async def _keep(lock: _LockReference, token: Token, asked: float, block: trio.CancelScope) -> None:
-    """Renew the lease three times per period, and move the deadline of the block with it."""
+    """Renew the lease long before it ends, and move the deadline of the block with it."""
     try:
         while True:
-            await trio.sleep_until(asked + lock.lease / 3)
+            await trio.sleep_until(asked + lock.period)
             asked = trio.current_time()
             if not await lock.renew(int(token)) or not token.seconds_left():
                 return

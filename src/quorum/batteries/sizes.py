@@ -1,15 +1,28 @@
-"""An estimate of a value's size that is the same on every replica, for limits in bytes."""
+"""An estimate of a value's size that is the same on every replica, for limits in bytes.
+
+It decides what a command does, so two releases of a class must agree on it, too. A field that only
+the newer one has keeps its default until the upgrade. So defaults and empty fields do not count.
+"""
 
 from __future__ import annotations
 
+import dataclasses
 from collections import deque
 from collections.abc import Mapping
-from typing import Final
+from functools import cache
+from typing import Any, Final
+
+import attrs
 
 from quorum.machine.object_graph import field_names
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""
+
+RECORD_BYTES: Final = 256
+"""The size of all fields of a record that do not count. Never change it, either."""
+
+_COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
 
 
 def size_of(value: object) -> int:
@@ -26,9 +39,31 @@ def size_of(value: object) -> int:
             size += value.bit_length() // 8
         elif isinstance(value, Mapping):
             values += (*value.keys(), *value.values())
-        elif isinstance(value, list | tuple | deque | set | frozenset):
+        elif isinstance(value, _COLLECTIONS):
             values += value
-        else:
-            for name in field_names(type(value)) or ():
-                values += (name, getattr(value, name))
+        elif field_names(value.__class__) is not None:
+            size += RECORD_BYTES
+            values.append(_filled_fields(value))
     return size
+
+
+def _filled_fields(record: object) -> dict[str, Any]:
+    """Return the fields that neither have their default nor are empty."""
+    return {
+        name: value
+        for name, default in _defaults(record.__class__).items()
+        if (value := getattr(record, name)) != default and not _is_empty(value)
+    }
+
+
+def _is_empty(value: object) -> bool:
+    if field_names(value.__class__) is not None:
+        return not _filled_fields(value)
+    return isinstance(value, (Mapping, *_COLLECTIONS)) and not value
+
+
+@cache
+def _defaults(kind: Any) -> dict[str, object]:
+    """Return the default of each field. A factory is not called: it may depend on the machine."""
+    fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
+    return {each.name: each.default for each in fields}

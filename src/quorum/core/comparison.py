@@ -13,6 +13,9 @@ Each server judges itself, at each index for which others have a digest too:
   failures as before.
 - The states differ, and none has a majority: it says so and goes on, because nothing shows which
   one is right. So a difference never stops a majority.
+
+A restart makes an outvoted server forget the finding, but may not repair it. So the others remember
+it, and the leader refuses that server's reads and commands until the next comparison.
 """
 
 from __future__ import annotations
@@ -81,6 +84,15 @@ def on_digests(state: State, sender: NodeId, message: Digests) -> None:
             _compare_results(state, name, digest)
 
 
+def is_outvoted(state: State, name: NodeId) -> bool:
+    """On the leader: return whether a follower was outvoted, and a comparison could end that."""
+    comparison, peer = state.comparison, state.peers.get(name)
+    if peer is None or comparison.outvoted_peers.get(name) != peer.server_id:
+        return False
+    row, (ours, _) = comparison.others.get(name), next(reversed(comparison.own.values()))
+    return row is None or not row.digests or row.digests[-1].format == ours.format
+
+
 def _own_row(state: State) -> ServerDigests:
     newest = list(state.comparison.own.values())[-DIGESTS_MAX:]
     digests = tuple(digest for digest, _ in newest)
@@ -113,6 +125,7 @@ def _compare_states(state: State, index: Index, digests: dict[NodeId, Digest]) -
             comparison.decided = index
             if candidate == ours.state:
                 _agree(state, index, others)
+                _note_outvoted(state, {name: not votes[name] for name in digests})
             else:
                 _differ(state, index, tuple(name for name in others if votes[name]), outvoted=True)
             return
@@ -132,6 +145,16 @@ def _agree(state: State, index: Index, others: tuple[NodeId, ...]) -> None:
     if others:
         text = f"sees that {', '.join(others)} and the majority have different states"
         state.warn("peer_differs", f"{text} at entry {index}: see the log there")
+
+
+def _note_outvoted(state: State, verdicts: dict[NodeId, bool]) -> None:
+    """Remember which of the voters that were compared differ from the majority."""
+    known = state.comparison.outvoted_peers
+    state.comparison.outvoted_peers = {
+        name: disk
+        for name, disk in state.log.members.server_ids
+        if verdicts.get(name, known.get(name) == disk)
+    }
 
 
 def _differ(state: State, index: Index, others: tuple[NodeId, ...], *, outvoted: bool) -> None:

@@ -8,7 +8,7 @@ may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`
 
 from __future__ import annotations
 
-from quorum.core import thrift
+from quorum.core import comparison, thrift
 from quorum.core.effects import Admit, Refusal, Refuse
 from quorum.core.events import Proposed, Tag
 from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
@@ -62,7 +62,7 @@ def on_forward(state: State, sender: NodeId, message: Forward) -> None:
     """Append a follower's commands, or refuse them."""
     if note_received(state, sender, message):
         return
-    if state.leader != state.id:
+    if state.leader != state.id or comparison.is_outvoted(state, sender):
         refusal = Refusal.NOT_LEADER
     elif state.is_handing_over:
         refusal = Refusal.TRANSFERRING

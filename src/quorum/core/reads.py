@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 
-from quorum.core import thrift
+from quorum.core import comparison, thrift
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
 from quorum.core.lease import confirmed_round, holds_lease, lease_end
@@ -27,7 +27,9 @@ def on_read_requested(state: State, event: ReadRequested) -> None:
     """Start a read for a local caller."""
     confirmed_at, index = state.fresh
     within_reach = index <= state.commit or state.leader is not None
-    if within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
+    if state.outvoted:
+        state.refuse(event.tag, Refusal.DIFFERS)
+    elif within_reach and event.max_age > 0 and state.now - confirmed_at <= event.max_age:
         # Confirmed a moment ago, for another reader: fresh enough for this one.
         state.waiting_reads.append((index, (event.tag,)))
         answer(state)
@@ -86,7 +88,7 @@ def _ask(state: State, leader: NodeId, tag: Tag) -> None:
 
 def on_read_index(state: State, sender: NodeId, message: ReadIndex) -> None:
     """Handle a follower's request for a read index."""
-    if state.is_leader:
+    if state.is_leader and not comparison.is_outvoted(state, sender):
         thrift.serve_all(state)
         begin(state, (sender, message.context))
     else:

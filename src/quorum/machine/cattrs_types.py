@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any, Final, TypeVar
 
 import cbor2
@@ -51,6 +52,22 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
     return sorted(items, key=cbor2.dumps)
 
 
+def _plain_datetime(moment: datetime) -> float | str:
+    """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name."""
+    if moment.utcoffset() == timedelta(0):
+        return moment.timestamp()
+    return f"{moment.isoformat()} {moment.tzname() or ''}"
+
+
+def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
+    if not isinstance(plain, str):
+        return datetime.fromtimestamp(plain, UTC)
+    text, _, name = plain.partition(" ")
+    moment = datetime.fromisoformat(text)
+    offset = moment.utcoffset()
+    return moment if offset is None else moment.replace(tzinfo=timezone(offset, name))
+
+
 def _is_variable(kind: Any) -> bool:
     return isinstance(kind, TypeVar)
 
@@ -62,6 +79,8 @@ def _converter() -> Cbor2Converter:
     configure_converter(converter)
     converter.register_structure_hook_func(_is_variable, lambda value, _: value)
     converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
+    converter.register_unstructure_hook(datetime, _plain_datetime)
+    converter.register_structure_hook(datetime, _typed_datetime)
     converter.register_structure_hook(int, number)
     converter.register_structure_hook(float, number)
     return converter

@@ -231,7 +231,7 @@ class Command:
             if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
                 raise TypeError(
                     f"{self}: `{name}{found[0]:.80}` {found[1]}; nothing was written: give what "
-                    f"its annotation says, dates in UTC, and at most "
+                    f"its annotation says, time zones as fixed offsets, and at most "
                     f"{ARGUMENT_DEPTH_MAX} levels of nesting"
                 )
         plain = {name: forms[name].plain(value) for name, value in arguments.items()}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import Context
 from functools import partial
 from logging import WARNING
 from pathlib import Path
@@ -26,7 +27,7 @@ from quorum.errors import (
     SessionExpired,
 )
 from quorum.log import log_event
-from quorum.machine.local_errors import describe
+from quorum.machine.local_errors import describe, raise_if_local
 
 SnapshotData: TypeAlias = bytes | Iterable[bytes]
 """A state as bytes: whole, or in chunks (best of up to 1 MiB) that are made one by one."""
@@ -94,8 +95,8 @@ class Versioned(Protocol):
         """Switch to the behaviour of this version. A new state machine starts at version 1.
 
         Called at the same entry on every replica, once for each version. It is also called before
-        `restore`, with the version of the snapshot. So it should only select the rules: change the
-        state in `Migrates.migrate`.
+        `restore`, for each version up to that of the snapshot. So it should only select the rules:
+        change the state in `Migrates.migrate`.
         """
         ...
 
@@ -271,31 +272,34 @@ def switch_version(machine: StateMachine, present: int, version: int, index: Ind
     """Apply the version entry at `index`; raise `MachineTooOld` if the version is unsupported."""
     check_version(machine, version, index)
     for each in range(present + 1, version + 1):
-        upgrade_machine(machine, each)
-        migrate_machine(machine, each)
+        # As for commands, an empty context hides context variables, such as that of `decimal`.
+        Context().run(upgrade_machine, machine, each)
+        Context().run(migrate_machine, machine, each)
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:
-    """Tell a machine the version of the snapshot at `index`, before it is restored.
+    """Tell a machine each version up to that of the snapshot at `index`, before it is restored.
 
     A migration in `upgrade` may fail here, because it meets a state that is about to be replaced.
     The snapshot already has its effect, so that does not stop the server.
     """
     check_version(machine, version, index)
-    try:
+    if version == 1:
         upgrade_machine(machine, version)
-    except Exception as error:
-        if version == 1:
-            raise
-        log_event(
-            WARNING,
-            "upgrade_before_restore",
-            "the state machine raised %(error)s in `upgrade(%(version)d)`, before its snapshot was "
-            "restored. The server goes on with the snapshot: move changes of the state from "
-            "`upgrade` to `migrate` (see quorum.Migrates)",
-            error=repr(error),
-            version=version,
-        )
+    for each in range(2, version + 1):
+        try:
+            Context().run(upgrade_machine, machine, each)
+        except Exception as error:  # noqa: BLE001 - see above
+            raise_if_local(error)
+            log_event(
+                WARNING,
+                "upgrade_before_restore",
+                "the state machine raised %(error)s in `upgrade(%(version)d)`, before its snapshot "
+                "was restored. The server goes on with the snapshot: move changes of the state "
+                "from `upgrade` to `migrate` (see quorum.Migrates)",
+                error=repr(error),
+                version=each,
+            )
 
 
 def check_version(machine: StateMachine, version: int, index: Index) -> None:

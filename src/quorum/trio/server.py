@@ -22,7 +22,7 @@ from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
 from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
-from quorum.errors import ChangeRefused, ConfigError, NotLeader, QuorumError
+from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, QuorumError
 from quorum.log import log_event
 from quorum.machine.state_machine import (
     StateMachine,
@@ -233,9 +233,12 @@ class Server:
         """Save the state now, as of the last entry applied here; return the index of that entry.
 
         The log before it is deleted, up to `Config.tail_entries`, so this server restarts quickly
-        afterwards. Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
+        afterwards. Raise `SnapshotFailed` if the state cannot be saved, `DiskStalled` and
+        `Stopped`. A large state needs its time, so the timeout of `open_server` does not apply.
         """
         self._pending.raise_if_closed()
+        if self.statistics().stalled:
+            raise DiskStalled(None)
         if self.applied_index == 0:
             await trio.lowlevel.checkpoint()
             return 0

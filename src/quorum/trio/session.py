@@ -27,6 +27,7 @@ from quorum.errors import (
     CommandFailed,
     ConfigError,
     SessionExpired,
+    StateDiffers,
     Unavailable,
 )
 from quorum.log import log_event
@@ -89,9 +90,16 @@ class Session:
             Unavailable: there was no result within the session's timeout.
 
         """
+        timeout = inf if patient else self._timeout
         while self._next - self._lowest_in_flight >= self._window:
             began = trio.current_time()
-            await self._room.park()
+            with trio.move_on_at(began + timeout - waited) as wait:
+                await self._room.park()
+            if wait.cancelled_caught:
+                raise Unavailable(
+                    f"no success within {timeout:.0f} s, nothing was written: an earlier command "
+                    f"of this session still waits for its result"
+                )
             waited += trio.current_time() - began
         sequence = self._next
         self._next += 1
@@ -102,7 +110,6 @@ class Session:
                 command_request(self.id, sequence, self._lowest_in_flight, command)
             )
 
-        timeout = inf if patient else self._timeout
         try:
             return await retry(attempt, random=self._random, timeout=timeout, waited=waited)
         finally:
@@ -269,8 +276,8 @@ class LazySession:
         while True:
             try:
                 session, waited = await self._open(waited)
-            except Unavailable:
-                if patient:
+            except Unavailable as error:
+                if patient and not isinstance(error, StateDiffers):  # that needs an operator
                     waited = 0.0
                     continue
                 raise

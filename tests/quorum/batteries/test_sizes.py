@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from attrs import frozen
+from dataclasses import dataclass
+
+from attrs import field, frozen
 
 from quorum.batteries import Leases, Queue
 from quorum.batteries.leases import HISTORY_BYTES_MAX
@@ -18,9 +20,34 @@ class Job:
     parts: dict[str, list[bytes]]
 
 
+@dataclass
+class Options:
+    """A class that only the newer release has."""
+
+    retries: int = 3
+
+
+@frozen
+class NewJob:
+    """The same value in a release that has added fields."""
+
+    parts: dict[str, list[bytes]]
+    owner: str = "nobody"
+    tags: set[str] = field(factory=set)
+    options: Options = field(factory=Options)
+
+
+def test_two_releases_agree_on_a_size():
+    """Otherwise their histories and results would differ. A new field counts once it is used."""
+    parts = {"a": [b"text"]}
+    assert size_of(Job(parts)) == size_of(NewJob(parts))
+    for used in ({"owner": "ann"}, {"tags": {"urgent"}}, {"options": Options(4)}):
+        assert size_of(Job(parts)) < size_of(NewJob(parts, **used))
+
+
 def test_the_size_includes_all_contents():
     """Text counts in UTF-8."""
-    assert 2 << 20 < size_of(Job({"a": [MEGABYTE, MEGABYTE]})) < (2 << 20) + 200
+    assert 2 << 20 < size_of(Job({"a": [MEGABYTE, MEGABYTE]})) < (2 << 20) + 500
     assert size_of("€" * 100) > 300
 
 

@@ -22,6 +22,7 @@ from quorum import (
     Members,
     Replicated,
     command,
+    migration,
 )
 from quorum.machine.commands import encode
 from quorum.machine.state_machine import WithoutResult
@@ -156,6 +157,23 @@ class Notes:
         return str(decimal.Decimal(1) / 3)
 
 
+@define
+class Share:
+    """A state whose migration depends on the context."""
+
+    part: str = ""
+
+    @command
+    def clear(self) -> None:
+        """Forget the part."""
+        self.part = ""
+
+    @migration(2)
+    def divide(self) -> None:
+        """Divide with the precision of the current context."""
+        self.part = str(decimal.Decimal(1) / 3)
+
+
 def attempts(how):
     return [(Bytes(), how.encode()), (Replicated(Notes()), encode(Notes.fail, how))]
 
@@ -201,6 +219,14 @@ async def test_the_context_of_a_caller_does_not_reach_a_command(autojump_clock):
             thirds = {await cluster.replicas["a"].do(Notes.third) for _ in range(20)}
             assert apply(Replicated(Notes()), encode(Notes.third)).endswith(b"3" * 28)
     assert {"0." + "3" * 28} == thirds
+
+
+async def test_the_context_of_the_process_does_not_reach_a_migration(autojump_clock):
+    """The server's tasks have inherited it."""
+    with decimal.localcontext(prec=3):
+        async with open_cluster(Share, names=["a"]) as cluster:
+            await cluster.servers["a"].upgrade(2)
+            assert "0." + "3" * 28 == cluster.replicas["a"].peek(lambda it: it.part)
 
 
 async def test_the_server_stops_and_applies_the_entry_after_its_restart(

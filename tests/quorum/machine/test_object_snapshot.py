@@ -53,8 +53,7 @@ class Shop:
 
 UNSUPPORTED = [
     ("recent", deque([1], maxlen=3)),
-    ("opened", NOON.replace(tzinfo=None)),
-    ("opened", NOON.astimezone(timezone(timedelta(hours=2)))),
+    ("opened", NOON.replace(fold=1)),
     ("stock", defaultdict(int)),
     ("stock", {"tea": 1.5}),
     ("anything", nested(250)),
@@ -72,6 +71,16 @@ def test_a_value_that_would_change_is_rejected_with_its_field(name, value):
     machine.state = Shop(**{name: value})
     with pytest.raises(ValueError, match=f"field `{name}"):
         snapshot_bytes(machine)
+
+
+@pytest.mark.parametrize(
+    "zone", [None, UTC, timezone(timedelta(hours=-3.5)), timezone(timedelta(hours=2), "East 2")]
+)
+def test_a_time_keeps_its_offset(zone):
+    """It also keeps the name of its zone, or that it has none."""
+    opened, restored = NOON.replace(microsecond=1, tzinfo=zone), Replicated(Shop())
+    restored.restore(snapshot_bytes(Replicated(Shop(opened=opened))))
+    assert f"{opened:%c %f %z %Z}" == f"{restored.state.opened:%c %f %z %Z}"
 
 
 @pytest.mark.parametrize("price", [1, 2**60 + 1, True, 1.5, -0.0, float("nan")])

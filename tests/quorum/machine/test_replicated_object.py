@@ -411,8 +411,8 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         list(shop.state.times.items),
         whole.state.items,
     )
-    with pytest.raises(TypeError, match="dates in UTC"):
-        add.encode(("times",), 1, (("noon", datetime(2026, 12, 17, 12)),), {})  # noqa: DTZ001
+    with pytest.raises(TypeError, match="time zones as fixed offsets"):
+        add.encode(("times",), 1, (("noon", noon[1].replace(fold=1)),), {})
 
 
 def test_a_class_passes_the_simulator():

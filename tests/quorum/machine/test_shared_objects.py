@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import OrderedDict, defaultdict, deque
-from datetime import UTC, datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, tzinfo
 from enum import IntEnum, StrEnum
 from functools import cached_property
 from typing import Any
@@ -18,6 +18,23 @@ from quorum.machine.shared_objects import share, shared_places
 from quorum.machine.state_machine import snapshot_bytes
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
+
+
+class Seasons(tzinfo):
+    """A time zone with rules, as those of `zoneinfo` are."""
+
+    def utcoffset(self, moment):
+        """Return another offset in summer."""
+        return moment and timedelta(hours=1 + (4 <= moment.month <= 10))
+
+    def tzname(self, _moment):
+        """Return the name."""
+        return "Seasons"
+
+    def dst(self, _moment):
+        """Do not say."""
+
+
 Size = IntEnum("Size", "SMALL")
 Colour = StrEnum("Colour", "RED")
 
@@ -178,7 +195,7 @@ def test_an_attribute_that_is_no_field_must_come_back():
         ("tags", frozenset("a")),
         ("tags", {Colour.RED}),
         ("job", UrgentJob()),
-        ("when", NOON.astimezone(timezone(timedelta(hours=2)))),
+        ("when", NOON.replace(tzinfo=Seasons())),
         ("when", NOON.replace(fold=1)),
         ("anything", (1, 2)),
         ("anything", bytearray(b"x")),

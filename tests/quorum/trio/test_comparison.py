@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from itertools import count, pairwise
 from typing import Any
 
@@ -12,6 +12,7 @@ import trio
 from attrs import define, field
 
 from quorum import (
+    CommandFailed,
     CommandMachine,
     Config,
     Members,
@@ -21,15 +22,18 @@ from quorum import (
     command,
     open_replica,
 )
+from quorum.batteries import LeaseLost, Leases, Lock, hold
 from quorum.health import check
 from quorum.machine.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import Cluster
 from quorum.trio.remote.protocol import pack_error
 
+TURNS = count()
+
 
 @define
 class Ledger:
-    """A deterministic state, with one command whose result is not."""
+    """A deterministic state, with two commands whose results are not."""
 
     total: int = 0
     tags: set[str] = field(factory=set)
@@ -52,6 +56,12 @@ class Ledger:
     def guess(self) -> float:
         """Return another number on each replica."""
         return random.random()
+
+    @command
+    def gamble(self) -> None:
+        """Raise on every other replica that applies it."""
+        if next(TURNS) % 2:
+            raise KeyError("lost")
 
 
 @define
@@ -287,6 +297,45 @@ async def test_an_empty_disk_repairs_a_server_and_a_restart_may_not(autojump_clo
         assert 10 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
 
 
+@pytest.mark.parametrize("pause", [0, 10])
+async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, pause):
+    """The others remember the finding until the next comparison."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].total += 1000
+        await write(cluster, leader, 3)
+        await cluster.servers[victim].take_snapshot()
+        for call in (lambda it: it.read(lambda ledger: ledger.total), lambda it: it.do(Ledger.add)):
+            await cluster.stop(victim)
+            await trio.sleep(pause)
+            await cluster.start(victim)
+            with pytest.raises(StateDiffers):
+                await call(cluster.replicas[victim])
+
+
+async def test_a_restart_that_repairs_a_server_lets_it_answer(autojump_clock):
+    """It has no snapshot, and computes its state from the log."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].total += 1000
+        await write(cluster, leader, 3)
+        await cluster.stop(victim)
+        await cluster.start(victim)
+        assert 30 == await cluster.replicas[victim].read(lambda ledger: ledger.total)
+
+
+async def test_a_lock_at_an_outvoted_server_is_lost_and_waits_without_spinning(autojump_clock):
+    """The virtual clock advances only while all tasks sleep."""
+    async with running(Lock, names="abcde") as (cluster, _, (victim, without_session, *_)):
+        cluster.machines[without_session].recovered_at = 1.0
+        with pytest.raises(LeaseLost):  # noqa: PT012 - the block of a lock
+            async with hold(cluster.replicas[victim], lease=10):
+                cluster.machines[victim].recovered_at = 0.0
+                await trio.sleep_forever()
+        for name in (victim, without_session):
+            with trio.move_on_after(2):
+                async with hold(cluster.replicas[name]):
+                    pytest.fail("an outvoted server has granted the lock")
+
+
 async def test_a_server_whose_state_agrees_again_serves_again(autojump_clock):
     """A later command has overwritten the difference."""
     async with running() as (cluster, leader, (victim, _)):
@@ -331,7 +380,18 @@ async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, wri
         assert writer == "c" or differences(cluster)["b"].outvoted
 
 
-async def test_different_results_are_logged(autojump_clock, caplog):
+async def test_two_releases_of_the_values_in_a_battery_raise_no_alarm(autojump_clock):
+    """`Leases` stores the size of its history."""
+    machines = (Leases[kind]() for kind in (Item, Item, NewItem))
+    async with running(machines.__next__) as (cluster, _, _):
+        await cluster.replicas["a"].do(Leases.put, "key", Item("tea"))
+        await trio.sleep(5)
+
+        assert {} == differences(cluster)
+
+
+@pytest.mark.parametrize("culprit", [Ledger.guess, Ledger.gamble])
+async def test_different_results_are_logged(autojump_clock, caplog, culprit):
     """The states are equal, so all servers go on. This works after a restart, too."""
     async with running(names="ab") as (cluster, leader, (other,)):
         await write(cluster, leader, 1)
@@ -340,7 +400,8 @@ async def test_different_results_are_logged(autojump_clock, caplog):
         await cluster.start(other)
         await write(cluster, leader, 3)
         assert "results_differ" not in warnings(caplog)
-        await cluster.replicas[leader].do(Ledger.guess)
+        with suppress(CommandFailed):
+            await cluster.replicas[leader].do(culprit)
         await trio.sleep(3)
 
         assert "results_differ" in warnings(caplog)

@@ -326,6 +326,38 @@ async def test_a_migrated_machine_restarts_from_its_snapshot(autojump_clock, kin
         machine.db.close()
 
 
+class Rules(CommandMachine):
+    """Each version switches on one rule, which is not in the snapshot."""
+
+    version = 3
+
+    def __init__(self) -> None:
+        self.rules: set[int] = set()
+
+    def upgrade(self, version):
+        self.rules.add(version)
+
+    def command(self, entry):
+        return sorted(self.rules)
+
+    def snapshot(self):
+        return b""
+
+    def restore(self, snapshot):
+        pass
+
+
+async def test_a_restored_machine_has_the_rules_of_all_versions(autojump_clock):
+    """Otherwise it would differ from the servers that have applied the upgrade themselves."""
+    storage = MemoryStorage(members=Members(voters=("ann",)))
+    for _ in range(2):
+        links = MemoryNetwork().link("ann")
+        async with open_server("ann", Rules(), storage=storage, links=links) as server:
+            await server.upgrade(3)
+            await server.take_snapshot()
+            assert [1, 2, 3] == await server.propose(b"")
+
+
 async def serve_over_tcp(name, state, members, *, task_status):
     links, storage = TcpLinks(name, "test", listen=("127.0.0.1", 0)), MemoryStorage(members=members)
     async with open_replica(name, state, storage=storage, links=links) as replica:

@@ -63,7 +63,7 @@ async def test_a_stalled_server_refuses_requests_until_its_disk_answers(autojump
         await trio.sleep(Config().disk_grace + 2)
 
         assert "the disk has stalled" in check(server.statistics()).why
-        for request in (partial(server.propose, b""), server.read_barrier):
+        for request in (partial(server.propose, b""), server.read_barrier, server.take_snapshot):
             with trio.fail_after(1), pytest.raises(quorum.DiskStalled, match="nothing was written"):
                 await request()
         assert 3 == await replicas[2].do(Counter.add, 2)
@@ -84,6 +84,22 @@ async def test_calls_end_at_their_timeout(autojump_clock, sick, seconds):
         assert not caught.value.never_happened
         with trio.fail_after(seconds + 0.1), pytest.raises(Unavailable):
             await replicas[sick].read(Counter.get)
+
+
+async def test_calls_behind_a_command_without_a_timeout_end_at_theirs(autojump_clock, monkeypatch):
+    """That command keeps the session's window from moving."""
+    monkeypatch.setattr("quorum.trio.replica.WINDOW_MAX", 2)
+
+    async def add(counter, _result=None):
+        await counter.do(Counter.add, 1)
+
+    async with counters(timeout=1) as ((replica, *_), disks):
+        disks[0].hangs = True
+        with pytest.raises(Unavailable):
+            await replica.do_or_undo(add, add)
+        for _ in range(3):
+            with trio.fail_after(1.1), pytest.raises(Unavailable):
+                await add(replica)
 
 
 async def test_a_session_gives_up_an_attempt_that_never_ends(autojump_clock):
