@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import io
 import re
+from abc import abstractmethod
 from collections.abc import Callable, Mapping
 from functools import cache
 from types import MappingProxyType, NoneType, UnionType
@@ -60,13 +61,13 @@ class Format:
     name = "value"
     """Describes the values in errors."""
 
+    @abstractmethod
     def unstructure(self, value: Any) -> Any:
         """Return a value as the types of CBOR."""
-        raise NotImplementedError
 
+    @abstractmethod
     def structure(self, plain: Any, *, validate: bool) -> Any:
         """Return the value for the result of `unstructure`; raise any error if it is invalid."""
-        raise NotImplementedError
 
 
 def unstructure(value: object, kind: Any = None) -> Any:

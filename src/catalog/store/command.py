@@ -54,12 +54,12 @@ class Command(Generic[T_co]):
                 (result,) = get_args(base)
                 cls.RESULT = Any if result is NoneType else result
 
-    def apply(self, db: Store) -> T_co:
+    def apply(self, db: Store) -> T_co:  # noqa: ARG002
         """Change the tables and return the result, or raise `Refuse`.
 
         Every replica runs this, so it may depend on nothing but the command's fields and `db`.
         """
-        raise NotImplementedError
+        raise TypeError(f"the command {type(self).__name__} needs a method `apply(self, db)`")
 
     def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
         """Return the permissions that the sender needs; by default, to write the whole feature."""

@@ -10,6 +10,7 @@ that changed; if the command is refused, it calls `undo` for each change, the ne
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 
@@ -104,7 +105,7 @@ def _added(triggers: list[Any], table: BaseTable[Any, Any], trigger: F) -> F:
     return trigger
 
 
-class Content(Generic[Row]):
+class Content(ABC, Generic[Row]):
     """The rows of one table on one server.
 
     A table that was never changed is left out of snapshots. So an earlier release can read them
@@ -132,9 +133,9 @@ class Content(Generic[Row]):
 
     # Log entries.
 
+    @abstractmethod
     def undo(self, key: Any, old: Any, new: Any) -> None:
         """Take back the latest change that `record` noted."""
-        raise NotImplementedError
 
     def commit(self, edits: Sequence[Edit]) -> Iterable[Group]:  # noqa: ARG002
         """Update the indexes after an entry's changes; return the changed groups except `ALL`."""
@@ -165,34 +166,33 @@ class Content(Generic[Row]):
 
     # Snapshots.
 
+    @abstractmethod
     def snapshot(self) -> tuple[Any, Iterable[Any]]:
         """Return a head with the small values, and the rows in parts; equal tables give equal ones.
 
         The parts are read later in another thread, so they must not refer to anything that changes.
         """
-        raise NotImplementedError
 
+    @abstractmethod
     def restore_head(self, head: Any) -> None:
         """Begin to fill this new, empty content; `db[table]` is still the old one.
 
         This and the next two methods may run in another thread.
         """
-        raise NotImplementedError
 
     def restore_part(self, part: Any) -> None:
-        """Add the rows of a part."""
-        raise NotImplementedError
+        """Add the rows of a part, if the table has any."""
 
     def restore_end(self, applied: int) -> None:
         """Finish the content, which now has the state after the entry `applied`."""
 
+    @abstractmethod
     def rebase(self, previous: Self, shift_ms: int) -> Self:
         """Return the content that replaces `previous` when an operator restores this one.
 
         The snapshot may come from another cluster. So all rows must count as written by the entry
         `db.applied`, and `shift_ms` must be added to all times by the clock of the log.
         """
-        raise NotImplementedError
 
 
 def net_changes(edits: Iterable[Edit]) -> dict[Any, tuple[Any, Any]]:

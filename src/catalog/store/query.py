@@ -79,9 +79,9 @@ class Query(Blocking, Request[Reply[T_co]]):
         elif cls.RESULT is None:
             cls.RESULT = Reply[Any]
 
-    def run(self, db: Store) -> T_co:
+    def run(self, db: Store) -> T_co:  # noqa: ARG002
         """Return the result. It may depend on nothing but the query's fields and `db`."""
-        raise NotImplementedError
+        raise TypeError(f"the query {type(self).__name__} needs a method `run(self, db)`")
 
     def needs(self, db: Store) -> Iterable[Need]:  # noqa: ARG002
         """Return the permissions that the sender needs; by default, to read the whole feature."""

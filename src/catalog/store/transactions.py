@@ -6,6 +6,7 @@ effects of none of them, or of all.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
@@ -55,9 +56,9 @@ class Compound(Command[tuple[Any, ...]]):
         """True if no part changes anything."""
         return all(one.reads_only for one in self.parts)
 
+    @abstractmethod
     def run(self, db: Store) -> Applied:
         """Carry out the parts, and return the outcome."""
-        raise NotImplementedError
 
     def attempt_all(self, db: Store) -> tuple[Applied, ...]:
         """Try each part, also after a refusal, so that the caller learns of all problems."""

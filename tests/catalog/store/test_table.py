@@ -247,12 +247,12 @@ def test_tables_change_only_in_log_entries(db: Store) -> None:
 
 
 @frozen
-class Timed(Command[None]):
+class Timed(Delete):
     since: float  # type: ignore[assignment, misc]
 
 
 @frozen
-class Later(Command[None]):
+class Later(Delete):
     since: ClassVar[int] = 2
 
 
@@ -260,8 +260,9 @@ class Later(Command[None]):
     ("feature", "text"),
     [
         (Feature("x", [Table("jobs", Job, "id")]), "table 'jobs' is declared twice"),
-        (Feature("x", [], [make_class("Put", [], (Command,))]), "command 'put' is declared twice"),
-        (Feature("x", [], [make_class("Batch", [], (Command,))]), "rename yours"),
+        (Feature("x", [], [make_class("Put", [], (Delete,))]), "command 'put' is declared twice"),
+        (Feature("x", [], [make_class("Batch", [], (Delete,))]), "rename yours"),
+        (Feature("x", [], [make_class("Idle", [], (Command,))]), "needs a method `apply"),
         (Feature("x", [], [Job]), "derive it from catalog.Command"),  # type: ignore[list-item]
         (Feature("x", [], [Timed]), "Timed.since is a field"),
     ],
