@@ -47,6 +47,7 @@ from quorum.machine.commands import NOW as NOW
 from quorum.machine.commands import Moment as Moment
 from quorum.machine.commands import command as command
 from quorum.machine.commands import encode as encode
+from quorum.machine.custom_types import register_type as register_type
 from quorum.machine.expiring import Expiring as Expiring
 from quorum.machine.migrations import migration as migration
 from quorum.machine.replicated_object import Replicated as Replicated

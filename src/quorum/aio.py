@@ -212,6 +212,7 @@ class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
     backup = awaited(quorum.Client.backup, writes=False)
+    upgrade = awaited(quorum.Client.upgrade)
     status = awaited(quorum.Client.status, writes=False)
     add_member = awaited(quorum.Client.add_member)
     remove_member = awaited(quorum.Client.remove_member)

@@ -216,6 +216,7 @@ class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
     backup = blocking(quorum.Client.backup, writes=False)
+    upgrade = blocking(quorum.Client.upgrade)
     status = blocking(quorum.Client.status, writes=False)
     add_member = blocking(quorum.Client.add_member)
     remove_member = blocking(quorum.Client.remove_member)

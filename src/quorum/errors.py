@@ -107,7 +107,18 @@ class StateDiffers(Unavailable):
 
 
 class CommandFailed(QuorumError):
-    """The state machine answered the command with an error, on every replica."""
+    """The state machine answered the command with an error, on every replica.
+
+    If a method of a replicated object has raised an exception, `do` and a client's `read` raise an
+    error that is also an instance of that exception's class, with its arguments and attributes.
+    """
+
+    details = b""
+    """The method's exception in encoded form, on its way to the caller."""
+
+    def __init__(self, *args: object, details: bytes = b"") -> None:
+        super().__init__(*args)
+        self.details = details
 
 
 class AppliedWithoutResult(QuorumError):

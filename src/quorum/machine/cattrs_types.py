@@ -9,15 +9,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from datetime import UTC, datetime, timedelta, timezone
-from typing import Any, Final, TypeVar
+from dataclasses import is_dataclass
+from datetime import UTC, datetime, time, timedelta, timezone
+from decimal import Context, Decimal
+from types import NoneType
+from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
+import attrs
 import cbor2
 from cattrs import StructureHandlerNotFoundError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
 from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 
+from quorum.machine.custom_types import CUSTOM_TYPES
+from quorum.machine.object_graph import field_names
+from quorum.machine.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
+from quorum.machine.records import field_hints
 from quorum.machine.simple_types import Hooks, number
+from quorum.machine.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
 T = TypeVar("T")
 
@@ -25,11 +34,43 @@ T = TypeVar("T")
 def cattrs_hooks(kind: Any, advice: str) -> Hooks:
     """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
     try:
-        read = _CONVERTER.get_structure_hook(kind)
+        _check_parts(kind, set())
+        return _hooks(kind)
     except StructureHandlerNotFoundError as error:
         name = getattr(error.type_, "__name__", error.type_)
-        raise TypeError(f"no {name} can; {advice}") from None
+        raise TypeError(f"{name} is not a supported type; {advice}") from None
+
+
+def add_custom_type(kind: type) -> None:
+    """Register the hooks of a class in `CUSTOM_TYPES`."""
+    stored_as, unstructure, structure = CUSTOM_TYPES[kind]
+    field_names.cache_clear()
+    _CONVERTER.register_unstructure_hook(
+        kind, lambda value: _CONVERTER.unstructure(unstructure(value), stored_as)
+    )
+    _CONVERTER.register_structure_hook(
+        kind, lambda plain, _: structure(_CONVERTER.structure(plain, stored_as))
+    )
+
+
+def _hooks(kind: Any) -> Hooks:
+    read = _CONVERTER.get_structure_hook(kind)
     return Hooks(_CONVERTER.get_unstructure_hook(kind), lambda plain: read(plain, kind))
+
+
+def _check_parts(kind: Any, seen: set[Any]) -> None:
+    """Look up the hooks that models and unions would look up only at their first use."""
+    if is_model(kind) or attrs.has(kind) or is_dataclass(kind):
+        parts = () if kind in seen or kind in CUSTOM_TYPES else field_hints(kind).values()
+        seen.add(kind)
+    elif get_origin(kind) in (Annotated, Literal):
+        parts = get_args(kind)[:1] if get_origin(kind) is Annotated else ()
+    else:
+        parts = get_args(kind)
+    for part in parts:
+        _check_parts(part, seen)
+        if is_model(kind) or (needs_hooks(kind) and part is not NoneType):
+            _hooks(part)
 
 
 class _Converter(Cbor2Converter):
@@ -72,6 +113,48 @@ def _is_variable(kind: Any) -> bool:
     return isinstance(kind, TypeVar)
 
 
+def _plain_decimal(value: Any) -> Any:
+    """Write as text the values that CBOR's decimal fractions lack: -0, infinity and NaN."""
+    is_special = isinstance(value, Decimal) and not (
+        value.is_finite() and (value or not value.is_signed())
+    )
+    return (Context(capitals=1).to_sci_string(value),) if is_special else value
+
+
+def _typed_decimal(plain: Any) -> Decimal:
+    return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(plain)
+
+
+def _native(kind: Any) -> Hooks:
+    return Hooks(lambda value: value, lambda plain: plain if type(plain) is kind else kind(plain))
+
+
+# They are written as tuples, so that a union can tell them from numbers and text.
+_STANDARD_TYPES: Final[dict[type, Hooks]] = {
+    Decimal: Hooks(_plain_decimal, _typed_decimal),
+    timedelta: Hooks(
+        lambda value: (value.days, value.seconds, value.microseconds),
+        lambda plain: timedelta(*plain),
+    ),
+    time: Hooks(
+        lambda value: (value.isoformat(), value.fold),
+        lambda plain: time.fromisoformat(plain[0]).replace(fold=plain[1]),
+    ),
+    **{kind: _native(kind) for kind in NATIVE_TYPES},
+}
+
+
+def _register(
+    converter: Cbor2Converter, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]
+) -> None:
+    def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
+        typed = make(kind).typed
+        return lambda plain, _: typed(plain)
+
+    converter.register_unstructure_hook_factory(applies, lambda kind: make(kind).plain)
+    converter.register_structure_hook_factory(applies, make_structure)
+
+
 def _converter() -> Cbor2Converter:
     converter = _Converter(
         detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
@@ -83,6 +166,10 @@ def _converter() -> Cbor2Converter:
     converter.register_structure_hook(datetime, _typed_datetime)
     converter.register_structure_hook(int, number)
     converter.register_structure_hook(float, number)
+    _register(converter, _STANDARD_TYPES.__contains__, _STANDARD_TYPES.__getitem__)
+    _register(converter, is_field_type, field_type_hooks)
+    _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))
+    _register(converter, needs_hooks, lambda kind: union_hooks(kind, _hooks))
     return converter
 
 

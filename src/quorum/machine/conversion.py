@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import cbor2
 
+from quorum.machine.pydantic_models import is_model
 from quorum.machine.simple_types import simple_hooks
 
 _PLAIN_TYPES: Final = {int, float, bool, bytes}
@@ -14,8 +15,8 @@ _PLAIN_TYPES: Final = {int, float, bool, bytes}
 
 
 TYPES_ADVICE: Final = (
-    "use numbers, text, bytes, lists, dicts, sets, enums, dates, and attrs classes or dataclasses "
-    "of them; for a Decimal whole cents, for a timedelta seconds"
+    "use numbers, text, bytes, containers, enums, dates, times, UUIDs, IP addresses, and attrs "
+    "classes, dataclasses or pydantic models of them, or add a type with `quorum.register_type`"
 )
 """The advice in error messages about unsupported types."""
 
@@ -26,7 +27,7 @@ class Form:
     def __init__(self, kind: Any) -> None:
         """Raise TypeError if values of this type cannot be deserialized."""
         parameters = getattr(kind, "__parameters__", ())
-        if parameters:  # unbound type variables accept any plain value
+        if parameters and not is_model(kind):  # unbound type variables accept any plain value
             kind = kind[(Any,) * len(parameters)]
         self._kind = None if kind is NoneType else kind
         hooks = simple_hooks(self._kind)

@@ -5,12 +5,17 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
-from datetime import datetime, timedelta, tzinfo
+from datetime import datetime, time, timedelta, tzinfo
+from decimal import Decimal
 from functools import cache, cached_property
 from itertools import chain
+from operator import methodcaller
 from typing import Any, Final
 
 import attrs
+
+from quorum.machine.custom_types import CUSTOM_TYPES
+from quorum.machine.pydantic_models import is_model, model_types
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -27,7 +32,11 @@ _BYTES_PER_VALUE: Final = 1024
 
 @cache
 def field_names(kind: Any) -> tuple[str, ...] | None:
-    """Return the field names of an attrs class or dataclass; None for any other class."""
+    """Return the field names of an attrs class, a dataclass or a model; else None."""
+    if kind in CUSTOM_TYPES:
+        return None
+    if is_model(kind):
+        return tuple(model_types(kind))
     if attrs.has(kind):
         return tuple(field.name for field in attrs.fields(kind))
     if dataclasses.is_dataclass(kind):
@@ -60,6 +69,8 @@ def is_deeper(root: object, depth_max: int) -> bool:
 def _parts(value: Any) -> Collection[Any]:
     if names := field_names(value.__class__):
         return [getattr(value, name, None) for name in names]
+    if value.__class__ in CUSTOM_TYPES:
+        return [CUSTOM_TYPES[value.__class__].unstructure(value)]
     if isinstance(value, Mapping):
         return value.items()
     return value if isinstance(value, (*_SEQUENCES, set, frozenset)) else ()
@@ -105,7 +116,13 @@ def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
     if (names := field_names(value.__class__)) is not None:
         if hasattr(value, "__dict__") and vars(value).keys() - names:
             names += _other_attributes(value, names)
+        if getattr(value, "__pydantic_private__", None):
+            names += ("__pydantic_private__",)
         return [(name, getattr(value, name), getattr(copy, name, _LOST)) for name in names]
+    if custom := CUSTOM_TYPES.get(value.__class__):
+        has_equality = value.__class__.__eq__ is not object.__eq__
+        content = custom.unstructure if has_equality else methodcaller("__getstate__")
+        return [(..., content(value), content(copy))]
     if isinstance(value, dict) and len(value) == len(copy):
         keys = zip(value, value, copy, strict=True)
         return chain(keys, zip(value, value.values(), copy.values(), strict=True))
@@ -129,6 +146,8 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
 
 
 def _equal(value: Any, copy: Any) -> bool:
+    if isinstance(value, Decimal):
+        return value.as_tuple() == copy.as_tuple()
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 
@@ -137,12 +156,14 @@ def _behave_alike(value: Any, copy: Any) -> bool:
         return bool(value.maxlen == copy.maxlen)
     if isinstance(value, defaultdict):
         return value.default_factory is copy.default_factory
-    if isinstance(value, datetime):
+    if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
+        return (value == copy) is not False  # arrays compare item by item
+    if isinstance(value, datetime | time):
         return value.fold == copy.fold and _zone(value) == _zone(copy)
     return True
 
 
-def _zone(moment: datetime) -> tzinfo | timedelta | None:
+def _zone(moment: datetime | time) -> tzinfo | timedelta | None:
     """Return the offset of a time zone that has only one, or else the zone."""
     offset = moment.tzinfo.utcoffset(None) if moment.tzinfo else None
     return moment.tzinfo if offset is None else offset

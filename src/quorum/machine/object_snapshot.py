@@ -12,6 +12,7 @@ from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.conversion import Form
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.object_graph import difference, field_names
+from quorum.machine.pydantic_models import is_model, model_types, values_only
 from quorum.machine.schema import Schema
 from quorum.machine.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.machine.shared_objects import name_of, share, shared_places
@@ -70,7 +71,8 @@ class ObjectSnapshots:
 
     def encode_shared(self, state: object, schema: SchemaInForce | None) -> bytes:
         """Return only the fields that the schema in force has, whatever values the others have."""
-        plain = self._form.plain(state)
+        with values_only():
+            plain = self._form.plain(state)
         return _dumps(plain if schema is None else schema.project(STATE, plain))
 
     def read(self, chunks: Iterator[bytes]) -> tuple[Any, SchemaInForce | None]:
@@ -153,5 +155,5 @@ def _dumps(plain: object) -> bytes:
 
 def field_types(state: Any) -> dict[str, Any]:
     """Return the annotated types of an object's fields."""
-    hints = get_type_hints(type(state))
+    hints = model_types(type(state)) if is_model(type(state)) else get_type_hints(type(state))
     return {name: hints.get(name, Any) for name in field_names(state.__class__) or ()}

@@ -47,7 +47,8 @@ from quorum.machine.commands import (
     command_of,
     marked,
 )
-from quorum.machine.local_errors import describe, raise_if_local
+from quorum.machine.failures import failure_of
+from quorum.machine.local_errors import raise_if_local
 from quorum.machine.migrations import migrations_of
 from quorum.machine.object_graph import field_names, has_more_values
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
@@ -83,7 +84,7 @@ class Replicated(Generic[S]):
         if not _has_fields(fields):
             raise ConfigError(
                 f"{state!r:.100} has no fields to make a snapshot of: give an object "
-                f"whose class is decorated with `attrs.define`"
+                f"of an attrs class, a dataclass or a pydantic model"
             )
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
@@ -302,7 +303,7 @@ class Replicated(Generic[S]):
             # An empty context hides the process's context variables, such as that of `decimal`.
             result = Context().run(command.method, part_of(self.state, path), **arguments)
         except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
-            return Failed(describe(error))
+            return failure_of(error)
         return self._encode_result(name, command, result)
 
 

@@ -7,6 +7,7 @@ A tag byte, and what belongs to it; lengths and counts are u32, little-endian:
     f  eight bytes, IEEE 754
     s  length · UTF-8      b  length · bytes
     !  length · the reason of a `Failed`, UTF-8      ?  the same of a `WithoutResult`
+    x  length · the reason of a `Failed` that has details · length · the details
     l  count · values      t  count · values      d  count · key and value, each in the dict's order
 
 CBOR is unsuitable here, because it turns tuples into lists and decodes more types than we want.
@@ -29,7 +30,7 @@ _LENGTH = struct.Struct("<I")
 _TAGGED_LENGTH = struct.Struct("<BI")
 _FLOAT = struct.Struct("<d")
 _NONE, _TRUE, _FALSE, _INT, _FLOATING, _STR, _BYTES, _LIST, _TUPLE, _DICT = b"NTFifsbltd"
-_FAILED, _WITHOUT_RESULT = b"!?"
+_FAILED, _FAILED_WITH_DETAILS, _WITHOUT_RESULT = b"!x?"
 _CONSTANTS: Final = {_NONE: None, _TRUE: True, _FALSE: False}
 
 
@@ -75,7 +76,7 @@ class _Writer:
             self.out.append(_FLOATING)
             self.out += _FLOAT.pack(value)
         elif kind is Failed and type(value.reason) is str:
-            self._bytes(_FAILED, _utf8(value.reason))
+            self._failed(value)
         elif kind is WithoutResult:
             self._bytes(_WITHOUT_RESULT, _utf8(value.reason))
         elif kind is list:
@@ -93,6 +94,11 @@ class _Writer:
         self._check(len(data))  # before it is copied
         self.out += _TAGGED_LENGTH.pack(tag, len(data))
         self.out += data
+
+    def _failed(self, failed: Failed) -> None:
+        self._bytes(_FAILED_WITH_DETAILS if failed.details else _FAILED, _utf8(failed.reason))
+        if failed.details:
+            self.out += _LENGTH.pack(len(failed.details)) + failed.details
 
     def _items(self, tag: int, count: int, items: Iterable[Any], depth: int) -> None:
         if depth == 0:
@@ -139,8 +145,8 @@ class _Reader:
             return self._take(length).decode()
         if tag == _BYTES:
             return self._take(length)
-        if tag == _FAILED:
-            return Failed(self._take(length).decode())
+        if tag in (_FAILED, _FAILED_WITH_DETAILS):
+            return Failed(self._take(length).decode(), b"" if tag == _FAILED else self._details())
         if tag == _WITHOUT_RESULT:
             return WithoutResult(self._take(length).decode())
         if depth == 0:
@@ -152,6 +158,12 @@ class _Reader:
         if tag == _DICT:
             return _dict(self._items(2 * length, depth))
         raise ValueError(f"no value starts with {tag:#04x}")
+
+    def _details(self) -> bytes:
+        details = self._take(_LENGTH.unpack(self._take(_LENGTH.size))[0])
+        if not details:
+            raise ValueError("the details of a failure are empty")
+        return details
 
     def _items(self, count: int, depth: int) -> list[Any]:
         if count > len(self._data) - self.offset:  # an item has a byte at least

@@ -2,20 +2,20 @@
 
 A schema is built from annotations, and can itself be encoded, so that servers and clients of
 different releases can tell each other what they know (see `quorum.machine.translation`). It
-contains no names of classes, because those are not encoded either.
+contains no names of classes, because those are not encoded either, except in the tags of a union.
 
 It is a table of nodes. A node refers to others by their positions, so types may be recursive.
 """
 
 from __future__ import annotations
 
-import dataclasses
 import inspect
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
 from types import NoneType, UnionType
 from typing import (
+    Annotated,
     Any,
     Final,
     Literal,
@@ -33,8 +33,11 @@ import attrs
 import cbor2
 
 from quorum.machine.conversion import Form
+from quorum.machine.custom_types import CUSTOM_TYPES
 from quorum.machine.object_graph import field_names
+from quorum.machine.records import constant, field_defaults, field_hints
 from quorum.machine.simple_types import filled
+from quorum.machine.unions import members_of, tags_of
 
 Type: TypeAlias = tuple[int, ...]
 """The positions of the nodes that a value may match: one, or the members of a union."""
@@ -83,7 +86,7 @@ class Schema:
         builder, fields = _Builder(), {}
         for name, parameter in signature.parameters.items():
             required = parameter.default is parameter.empty
-            default = None if required else _constant(parameter.default)
+            default = None if required else constant(parameter.default)
             fields[name] = builder.field(hints.get(name, Any), default)
         return cls(builder.add(Node("record", fields=fields)), builder.nodes)
 
@@ -120,10 +123,14 @@ class _Builder:
 
     def type(self, kind: Any) -> Type:
         origin, arguments = get_origin(kind) or kind, get_args(kind)
-        if origin in (Union, UnionType, Final):
-            return tuple(member for each in arguments or (Any,) for member in self.type(each))
+        if origin in (Annotated, Final):
+            return self.type(arguments[0] if arguments else Any)
+        if origin in (Union, UnionType):
+            return self._union(members_of(kind))
+        if origin in CUSTOM_TYPES:
+            return self.type(CUSTOM_TYPES[origin].stored_as)
         if field_names(origin) is not None or is_typeddict(origin):
-            return self._records.get(kind) or self._record(kind)
+            return self._record(kind)
         for attribute in ("__supertype__", "__value__"):  # NewType, and the `type` statement
             if hasattr(kind, attribute):
                 if kind in self._records:
@@ -142,14 +149,23 @@ class _Builder:
                 return Field(self.type(kind), one)
         return Field(self.type(kind), UNKNOWN_DEFAULT)
 
-    def _record(self, kind: Any) -> Type:
+    def _union(self, members: Sequence[Any]) -> Type:
+        tags = tags_of(members)
+        types = (self._record(one, tags[one]) if one in tags else self.type(one) for one in members)
+        return tuple(position for each in types for position in each)
+
+    def _record(self, kind: Any, tag: str = "") -> Type:
+        """Describe a class. Its tag in a union is one more required field."""
+        if (kind, tag) in self._records:
+            return self._records[kind, tag]
         origin = get_origin(kind) or kind
-        (position,) = self._records[kind] = self.add(Node("record"))
+        (position,) = self._records[kind, tag] = self.add(Node("record"))
         held = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
-        hints = _hints(origin)
-        fields = {
+        hints = field_hints(origin)
+        fields = {tag: self.field(None, None)} if tag else {}
+        fields |= {
             name: self.field(filled(hints.get(name, Any), held), default)
-            for name, default in _defaults(origin).items()
+            for name, default in field_defaults(origin).items()
         }
         self.nodes[position] = Node("record", fields=fields)
         return (position,)
@@ -181,46 +197,3 @@ def _choice(kind: str, members: Sequence[Any]) -> Node:
 
 def _as_text(encoder: cbor2.CBOREncoder, value: Any) -> None:
     encoder.encode(type(value).__name__)
-
-
-def _hints(kind: Any) -> dict[str, Any]:
-    """Return the types of a class's fields, which `attrs.field(type=...)` may have given."""
-    given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
-    with suppress(NameError):  # then attrs has resolved them, or they are not needed
-        given |= get_type_hints(kind)
-    return given
-
-
-def _defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
-    """Return the fields of a record, each with a function that makes its default, or None."""
-    if is_typeddict(kind):
-        required = kind.__required_keys__
-        return {name: None if name in required else _no_default for name in get_type_hints(kind)}
-    if attrs.has(kind):
-        return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
-    return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
-
-
-def _attrs_default(field: Any) -> Callable[[], Any] | None:
-    default: Any = field.default
-    if default is attrs.NOTHING:
-        return None if field.init else _no_default
-    make = default.factory if type(default) is attrs.Factory else _constant(default)
-    return make if field.converter is None else lambda: field.converter(make())
-
-
-def _dataclass_default(field: Any) -> Callable[[], Any] | None:
-    if field.default is not dataclasses.MISSING:
-        return _constant(field.default)
-    if field.default_factory is dataclasses.MISSING:
-        return None if field.init else _no_default
-    factory: Callable[[], Any] = field.default_factory
-    return factory
-
-
-def _constant(value: Any) -> Callable[[], Any]:
-    return lambda: value
-
-
-def _no_default() -> Any:
-    raise LookupError("the field may be missing, but has no fixed default")

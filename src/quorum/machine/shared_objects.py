@@ -14,7 +14,9 @@ from typing import Any, Final, TypeAlias
 
 import attrs
 
+from quorum.machine.custom_types import CUSTOM_TYPES
 from quorum.machine.object_graph import SCALARS, field_names
+from quorum.machine.pydantic_models import is_model
 
 Place: TypeAlias = Sequence[str | int]
 """The steps from a root to a value: names of fields, keys that are text, or else positions."""
@@ -77,9 +79,13 @@ def name_of(root: object, place: Place) -> str:
 @cache
 def _has_identity(kind: Any) -> bool:
     """Return whether a program can notice that a value of this class was copied."""
+    if kind in CUSTOM_TYPES:
+        return kind.__hash__ in (None, object.__hash__)
     if field_names(kind) is None:
         return issubclass(kind, _CONTAINERS)
-    if attrs.has(kind):
+    if is_model(kind):
+        is_frozen = kind.model_config.get("frozen", False)
+    elif attrs.has(kind):
         is_frozen = attrs.inspect(kind).is_frozen
     else:
         is_frozen = kind.__dataclass_params__.frozen

@@ -16,7 +16,7 @@ from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, cast, runtime_checkable
 
-from attrs import frozen
+from attrs import field, frozen
 
 from quorum.core.messages import Entries, Entry, Index
 from quorum.errors import (
@@ -323,6 +323,8 @@ class Failed:
     """The result of a command that the state machine rejected; callers get `CommandFailed`."""
 
     reason: str
+    details: bytes = field(default=b"", eq=False, repr=False)
+    """The exception of a replicated object's method; see `quorum.machine.failures`."""
 
 
 @frozen
@@ -347,7 +349,7 @@ def succeeded(result: Any) -> Any:
     if isinstance(result, SessionEnded):
         raise SessionExpired(result.reason)
     if isinstance(result, Failed):
-        raise CommandFailed(result.reason)
+        raise CommandFailed(result.reason, details=result.details)
     raise AppliedWithoutResult(result.reason)
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import cbor2
 
+from quorum.machine.pydantic_models import GIVEN
 from quorum.machine.schema import Field, Node, Schema, Type
 
 _SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
@@ -109,6 +110,10 @@ class Translator:
             source, default = ours.fields.get(name, ((), None))
             if name in theirs.fields:
                 translated[name] = self._part(name, item, source, theirs.fields[name].type)
+            elif name == GIVEN and ours.kind == "record":
+                dropped = ours.fields.keys() - theirs.fields.keys()
+                if given := [each for each in item if each not in dropped]:
+                    translated[name] = given
             elif ours.kind == "record" and name not in ours.fields:
                 translated[name] = item  # not a field, like the places of shared arguments
             elif not self._drops_any and cbor2.dumps(item) != default:

@@ -19,6 +19,7 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.machine.translation import Translator
+from quorum.machine.unions import TAG_PREFIX
 from quorum.testing.determinism import opened, state_bytes
 from quorum.testing.machine_under_test import without_sessions
 
@@ -133,7 +134,13 @@ def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: st
         )
     for source, target, problems in ((old, new, _LOST), (new, old, gained)):
         for found in Translator(source.schemas[key], target.schemas[key]).differences():
-            if found.kind in problems:
+            _, is_tag, name = found.place.rpartition(f".{TAG_PREFIX}")
+            if is_tag:
+                yield (
+                    f"`{name}` in {what} has gained or lost a twin with equal fields in its union, "
+                    f"or was renamed: keep its name, and give a new class a required field of its own"
+                )
+            elif found.kind in problems:
                 place = f"`{found.place.removeprefix('.')}` in " if found.place else ""
                 yield f"{place}{what} {problems[found.kind]}"
 

@@ -19,9 +19,10 @@ from trio import current_time
 
 from quorum.config import Config
 from quorum.core.messages import Index, NodeId
-from quorum.errors import ConfigError, StateDiffers, Stopped
+from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
 from quorum.machine.commands import Path, command_of, marked
 from quorum.machine.expiring import Expiring
+from quorum.machine.failures import as_own_type
 from quorum.machine.object_graph import field_names
 from quorum.machine.replicated_object import Replicated, part_of, with_sessions
 from quorum.machine.session_requests import HEADER_BYTES
@@ -94,7 +95,8 @@ class Replica(Generic[S]):
             ValueError: the cluster does not use the version yet that added the command, an
                 argument or a value in it, or it is above `Config.command_bytes_max`; nothing was
                 written.
-            CommandFailed: the method raised, on every server alike.
+            CommandFailed: the method raised, on every server alike. The error is also an
+                instance of that exception's class.
             AppliedWithoutResult: it was applied, but its result is too large or cannot be encoded.
             Unavailable: it timed out, and may have been applied unless `never_happened` is true.
             SessionExpired: the server here was cut off for minutes: it may have been applied.
@@ -112,9 +114,11 @@ class Replica(Generic[S]):
             waited = current_time() - began
 
         request = await encode_call(machine, catch_up, self._path, known, args, kwargs)
-        result: R = known.decode_result(
-            await session.propose(request, patient=patient, waited=waited)
-        )
+        try:
+            answer = await session.propose(request, patient=patient, waited=waited)
+        except CommandFailed as failed:
+            raise as_own_type(failed) from None
+        result: R = known.decode_result(answer)
         return result
 
     async def do_or_undo(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from decimal import Decimal
+from fractions import Fraction
 from random import Random
 from typing import Any
 
@@ -198,7 +198,7 @@ class Priced:
     total: int = 0
 
     @command
-    def pay(self, amount: Decimal) -> None:
+    def pay(self, amount: Fraction) -> None:
         """Do nothing."""
 
 
@@ -210,8 +210,14 @@ class Bare:
     ("state", "words"),
     [
         (Idle(), "Idle has no commands: mark methods"),
-        (Holder(), "a Holder cannot be put into a snapshot, its field `random`: no Random can"),
-        (Priced(), "Priced.pay: `amount` cannot be serialized: no Decimal can; use numbers"),
+        (
+            Holder(),
+            "a Holder cannot be put into a snapshot, its field `random`: Random is not a supported",
+        ),
+        (
+            Priced(),
+            "Priced.pay: `amount` cannot be serialized: Fraction is not a supported type; use",
+        ),
         (Basket(anything=object()), "a Basket cannot be put into a snapshot"),
         (Bare(), "has no fields to make a snapshot of"),
         (Basket(anything=(1, 2)), "`anything` would arrive as"),

@@ -20,6 +20,7 @@ from quorum.core.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
 from quorum.errors import (
     ClusterRecovered,
+    CommandFailed,
     Indeterminate,
     Overloaded,
     ProposalError,
@@ -27,6 +28,7 @@ from quorum.errors import (
     Unavailable,
 )
 from quorum.machine.commands import Path, command_of
+from quorum.machine.failures import as_own_type
 from quorum.net.tls import Tls
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
@@ -87,9 +89,11 @@ class Client:
         command_of(command)  # raises if it is not marked
         known = describe(self._calls.root, self._path, command)
         request = known.encode_request(self._path, args, kwargs)
-        result: R = known.decode_result(
-            await self._calls.session.propose(request, patient=self._patient)
-        )
+        try:
+            answer = await self._calls.session.propose(request, patient=self._patient)
+        except CommandFailed as failed:
+            raise as_own_type(failed) from None
+        result: R = known.decode_result(answer)
         return result
 
     async def do_or_undo(
@@ -107,7 +111,7 @@ class Client:
 
         Raises:
             TypeError: `query` is not a public method of the class. A lambda cannot be sent.
-            CommandFailed: the method raised an exception.
+            CommandFailed: the method raised an exception, whose class the error has, too.
 
         """
         check_query(query)
@@ -159,6 +163,10 @@ class Client:
     async def transfer_leadership(self, to: NodeId | None = None) -> None:
         """See `Server.transfer_leadership`. The client finds the leader by itself."""
         await self._calls.retry(partial(self._calls.attempt, "transfer", to or ""))
+
+    async def upgrade(self, version: int) -> None:
+        """See `Server.upgrade`."""
+        await self._calls.retry(partial(self._calls.attempt, "upgrade", version))
 
     async def backup(self, path: str | FilePath, *, disk: Disk | None = None) -> Index:
         """Save the cluster's state to a file on this machine; see `Server.backup`.
@@ -222,6 +230,8 @@ class _Watch(AsyncIterator[R], Generic[R]):
             except ClusterRecovered:
                 self._seen = b""
                 raise
+            except CommandFailed as failed:
+                raise as_own_type(failed) from None
         self._seen = protocol.digest(answer)
         result: R = self._query.decode_result(answer)
         return result

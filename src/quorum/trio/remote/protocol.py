@@ -3,6 +3,8 @@
     request  [number, operation, argument, ...]
     reply    [number, None, result]  or  [number, name of the error, its text]
 
+The reply for `CommandFailed` has its details as a fourth value.
+
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
 """
 
@@ -70,6 +72,8 @@ def pack_error(number: int, error: Exception) -> bytes:
         error = errors.Unavailable(str(error))
     names = (name for name, kind in _ERRORS.items() if isinstance(error, kind))
     text = str(error)[:4096].encode(errors="replace").decode()
+    if isinstance(error, errors.CommandFailed):
+        return pack(number, "CommandFailed", text, error.details)
     return pack(number, next(names, "Indeterminate"), text)
 
 
@@ -78,6 +82,8 @@ def result_of(reply: list[Any]) -> Any:
     match reply:
         case [_, None, result]:
             return result
+        case [_, "CommandFailed", str(text), bytes(details)]:
+            raise errors.CommandFailed(text, details=details)
         case [_, str(name), str(text)] if name in _ERRORS:
             raise _ERRORS[name](text)
         case _:

@@ -23,6 +23,7 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
+from quorum.machine.failures import details_of
 from quorum.machine.replicated_object import Replicated, part_of
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
 from quorum.net.connection import Connection
@@ -129,6 +130,8 @@ class Service:
                 return await self._change(old, new, address, in_doubt=in_doubt)
             case ["transfer", str(to)]:
                 return await server.transfer_leadership(to or None)
+            case ["upgrade", int(version)]:
+                return await server.upgrade(version)
             case ["backup"]:
                 return await self._begin_backup(connection)
             case ["backup_part", int(index), int(offset)] if offset >= 0:
@@ -170,7 +173,8 @@ class Service:
             try:
                 result = query.method(part_of(state, path), **arguments)
             except Exception as error:
-                raise CommandFailed(f"{type(error).__name__}: {error}") from error
+                reason = f"{type(error).__name__}: {error}"
+                raise CommandFailed(reason, details=details_of(error)) from error
             answer = query.encode_result(result)
             if not isinstance(answer, bytes):
                 raise TypeError(f"the result of {query} cannot be encoded")
