@@ -18,8 +18,9 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import quorum
-from quorum.facades import ServerFacade, SessionFacade, make_error
+from quorum.facades import ClientFacade, ServerFacade, SessionFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.trio.remote.service import accept_clients
 from quorum.trio.undo import Claim
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_asyncio import (
@@ -36,6 +37,7 @@ __all__ = [
     "Replica",
     "Server",
     "Session",
+    "accept_clients",
     "connect",
     "open_replica",
     "open_server",
@@ -169,8 +171,16 @@ class Replica(_Closable, Facade[AsyncioCallers, quorum.Replica[S]], Generic[S]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
 
-class Client(_Closable, Facade[AsyncioCallers, quorum.Client]):
-    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it."""
+class Client(ClientFacade[AsyncioCallers]):
+    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
+
+    In a forked process it connects again by itself, for the event loop that uses it first.
+    """
+
+    async def close(self) -> None:
+        """Undo `open()`. In a forked process, this does not affect the parent."""
+        if not self._close_inherited():
+            await self.callers.opening.close()
 
     async def do(
         self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs

@@ -1,7 +1,7 @@
 """Save a backup of a running cluster, and restore it as a new cluster.
 
-    python -m quorum.backup save 10.0.0.1:7000,10.0.0.2:7000 FILE
-    python -m quorum.backup restore FILE DIRECTORY --name n1 --cluster shop
+    python -m quorum backup save 10.0.0.1:7000,10.0.0.2:7000 FILE
+    python -m quorum backup restore FILE DIRECTORY --name n1 --cluster shop
 
 A backup has the state after all writes that were complete when it was requested. `restore` checks
 the file, and puts it into the empty data directory of ONE server, which becomes the only member of
@@ -102,7 +102,7 @@ async def _restore(options: Namespace) -> str:
 
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(
-        prog="python -m quorum.backup",
+        prog="python -m quorum backup",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
     )

@@ -20,8 +20,9 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
 
 import quorum
-from quorum.facades import ServerFacade, SessionFacade, make_error
+from quorum.facades import ClientFacade, ServerFacade, SessionFacade, make_error
 from quorum.machine.state_machine import succeeded
+from quorum.trio.remote.service import accept_clients
 from quorum.trio.undo import Claim
 from quorumkit.bridge.callers import Facade, as_async, immediate
 from quorumkit.bridge.from_threads import (
@@ -41,6 +42,7 @@ __all__ = [
     "Replica",
     "Server",
     "Session",
+    "accept_clients",
     "connect",
     "fail_after",
     "open_replica",
@@ -177,8 +179,16 @@ class Replica(_Closable, Facade[ThreadCallers, quorum.Replica[S]], Generic[S]):
         return self.callers.enter(manager(self.inner, *args, **kwargs))
 
 
-class Client(_Closable, Facade[ThreadCallers, quorum.Client]):
-    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it."""
+class Client(ClientFacade[ThreadCallers]):
+    """A client that is not a cluster member; see `quorum.Client`. `connect` creates it.
+
+    In a forked process, such as a web server's worker, it connects again by itself.
+    """
+
+    def close(self) -> None:
+        """Undo `open()`. In a forked process, this does not affect the parent."""
+        if not self._close_inherited():
+            self.callers.opening.close()
 
     def do(self, command: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> T:
         """See `quorum.Client.do`."""

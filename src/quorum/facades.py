@@ -6,15 +6,22 @@ as a whole, which any thread may do.
 
 from __future__ import annotations
 
+import os
+from threading import Lock
+from typing import Final
+
 from quorum.core.effects import Role
 from quorum.core.messages import Index, NodeId, Term
 from quorum.errors import Stopped
+from quorum.trio.remote.client import Client
 from quorum.trio.server import Server
 from quorum.trio.session import Session
 from quorumkit.bridge.callers import C, Facade
+from quorumkit.bridge.from_threads import ThreadCallers, open_facade
+from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Ended
 
-__all__ = ["ServerFacade", "SessionFacade", "make_error"]
+__all__ = ["ClientFacade", "ServerFacade", "SessionFacade", "make_error"]
 
 
 class ServerFacade(Facade[C, Server]):
@@ -72,6 +79,68 @@ class SessionFacade(Facade[C, Session]):
     def expired(self) -> bool:
         """See `quorum.Session.expired`."""
         return self.inner.expired
+
+
+class ClientFacade(Facade[C, Client]):
+    """A client that connects again at its first use in a forked process, with a new session."""
+
+    def __init__(self, callers: C, inner: Client) -> None:
+        self._opened = self._current = callers, inner
+
+    @property
+    def callers(self) -> C:  # type: ignore[override]  # nobody sets it
+        """The callers of this process."""
+        return self._in_this_process()[0]
+
+    @property
+    def inner(self) -> Client:  # type: ignore[override]  # nobody sets it
+        """The client of this process."""
+        return self._in_this_process()[1]
+
+    def _in_this_process(self) -> tuple[C, Client]:
+        callers, client = self._opened
+        if self._current[0].portal.is_inherited and callers.opening in OPEN:
+            new = _RECONNECTIONS.get(callers.opening, client)
+            self._current = (
+                type(callers)(new.callers.portal, make_error, [callers.opening]),
+                client._same_part_of(new.inner),  # noqa: SLF001 - its facade
+            )
+        return self._current
+
+    def _close_inherited(self) -> bool:
+        """Close the connection of a forked process; return False if this process is none."""
+        callers, _ = self._opened
+        if callers.portal.is_inherited:
+            _RECONNECTIONS.close(callers.opening)
+        return callers.portal.is_inherited
+
+
+class _Reconnections:
+    """The connection of this process for each client that it has inherited. Its parts share it."""
+
+    def __init__(self) -> None:
+        self._forget()
+        os.register_at_fork(after_in_child=self._forget)
+
+    def get(self, opening: object, inherited: Client) -> Facade[ThreadCallers, Client]:
+        with self._lock:
+            if opening not in self._clients:
+                manager = inherited._connect_again()  # noqa: SLF001 - its facade
+                self._clients[opening] = open_facade(manager, Facade, make_error).open()
+            return self._clients[opening]
+
+    def close(self, opening: object) -> None:
+        with self._lock:
+            OPEN.pop(opening, None)
+            if opening in self._clients:
+                self._clients.pop(opening).callers.opening.close()
+
+    def _forget(self) -> None:
+        self._lock = Lock()
+        self._clients: dict[object, Facade[ThreadCallers, Client]] = {}
+
+
+_RECONNECTIONS: Final = _Reconnections()
 
 
 def make_error(error: Ended) -> Stopped:

@@ -1,4 +1,4 @@
-"""Describe a server's data directory: `python -m quorum.inspect DIRECTORY`. Changes nothing.
+"""Describe a server's data directory: `python -m quorum inspect DIRECTORY`. Changes nothing.
 
 Prints the segments of the journal, the snapshots, the state that a restart would find, and all
 damage; with `--records` also each record. The exit status is 0 if a server could start from the
@@ -134,7 +134,7 @@ def look(directory: Path, *, each_record: bool = False) -> list[str]:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; see the module's docstring."""
     parser = ArgumentParser(
-        prog="python -m quorum.inspect",
+        prog="python -m quorum inspect",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
     )

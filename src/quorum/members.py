@@ -1,7 +1,7 @@
 """Show and change the members of a running cluster, through any of its servers.
 
-    python -m quorum.members 10.0.0.1:7000,10.0.0.2:7000 list
-    python -m quorum.members 10.0.0.1:7000 add dan 10.0.0.4:7000
+    python -m quorum members 10.0.0.1:7000,10.0.0.2:7000 list
+    python -m quorum members 10.0.0.1:7000 add dan 10.0.0.4:7000
 
 The exit status is 0 on success, 1 if the request failed, and 2 for invalid arguments.
 """
@@ -23,6 +23,7 @@ _COMMANDS = {
     "add": ("name address", "add a server; it becomes a voter when it has caught up"),
     "remove": ("name", "remove a server"),
     "replace": ("old name address", "replace a server by another one, when that has caught up"),
+    "upgrade": ("version", "switch to a new version of the class, once all servers support it"),
     "transfer": ("name", "transfer leadership to a voter"),
 }
 
@@ -30,7 +31,7 @@ _COMMANDS = {
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line, and return the exit status."""
     parser = argparse.ArgumentParser(
-        prog="python -m quorum.members",
+        prog="python -m quorum members",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
@@ -60,6 +61,8 @@ async def _run(options: argparse.Namespace) -> None:
                 await client.remove_member(options.name)
             case "replace":
                 await client.replace_member(options.old, options.name, options.address)
+            case "upgrade":
+                await client.upgrade(int(options.version))
             case "transfer":
                 await client.transfer_leadership(options.name)
         if options.command != "list":

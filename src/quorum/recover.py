@@ -1,4 +1,4 @@
-"""Recover from the permanent loss of a majority: `python -m quorum.recover DIRECTORY ...`.
+"""Recover from the permanent loss of a majority: `python -m quorum recover DIRECTORY ...`.
 
 Raft cannot do this, by design: without a majority of the old configuration it is impossible to know
 what was committed. So this is an unsafe operation, for the case that the disks of a majority will
@@ -199,7 +199,7 @@ def _members(text: str) -> Members:
 
 def _parser() -> ArgumentParser:
     parser = ArgumentParser(
-        prog="python -m quorum.recover",
+        prog="python -m quorum recover",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
     )

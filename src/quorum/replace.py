@@ -1,4 +1,4 @@
-"""Set a damaged data directory aside: `python -m quorum.replace DIRECTORY`.
+"""Set a damaged data directory aside: `python -m quorum replace DIRECTORY`.
 
 A journal that is damaged elsewhere than in its last write has lost entries or votes that other
 servers rely on, so it cannot be repaired. The server starts again with an empty directory, which
@@ -131,7 +131,7 @@ def _damage(directory: Path, owner: Opening | None, disk: Disk) -> CorruptJourna
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command; see the module's docstring."""
     parser = ArgumentParser(
-        prog="python -m quorum.replace",
+        prog="python -m quorum replace",
         description=__doc__,
         formatter_class=RawDescriptionHelpFormatter,
     )

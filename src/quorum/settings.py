@@ -58,7 +58,7 @@ class Parts(TypedDict):
     config: Config
 
 
-def _members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
+def parse_members(value: Mapping[NodeId, str] | str) -> dict[NodeId, str]:
     """Return the addresses by name, from a table or a text like `n1=host:port,n2=host:port`."""
     if isinstance(value, str):
         value = dict(part.strip().partition("=")[::2] for part in value.split(",") if part)
@@ -85,7 +85,7 @@ class Settings:
     """The cluster's name. Servers of other clusters are refused."""
     directory: Path = field(converter=Path)
     """The directory for this server's journal and snapshots, which must contain nothing else."""
-    members: Mapping[NodeId, str] = field(factory=dict, converter=_members)
+    members: Mapping[NodeId, str] = field(factory=dict, converter=parse_members)
     """The members with which the cluster is bootstrapped, and their present addresses
     (`host:port`). Never change the names. A server that is not listed waits until it is added
     (`Server.add_member`)."""
@@ -152,7 +152,18 @@ def load_settings(
             the setting, and what is allowed.
 
     """
-    found, source = read(path, table, environment, tables=TABLES, error=ConfigError)
+    return make_settings(*read_settings(path, table=table, environment=environment))
+
+
+def read_settings(
+    path: str | Path | None, *, table: str | None = None, environment: str | None = None
+) -> tuple[dict[str, Any], str]:
+    """Return the unchecked values of `load_settings`, and the names of their sources."""
+    return read(path, table, environment, tables=TABLES, error=ConfigError)
+
+
+def make_settings(found: dict[str, Any], source: str) -> Settings:
+    """Check what `read_settings` has returned, or raise `ConfigError`."""
     for name, kind in TABLES.items():
         if name in found:
             found[name] = make(kind, found[name], f"{source}: {name}", error=ConfigError)

@@ -367,6 +367,74 @@ def test_calls_in_a_forked_process_raise():
     assert (f"{told}\nclosed False\nclosed True\n", [], 0) == run_program(text)
 
 
+def test_a_client_connects_again_in_a_forked_process():
+    """So do its parts, and a client for asyncio. Closing it there does not affect the parent."""
+    text = """
+        from attrs import define, field
+        import quorum
+        from quorum.batteries import Counter
+
+        @define
+        class App:
+            hits: Counter = field(factory=Counter)
+
+        def in_child(work):
+            if not (child := os.fork()):
+                work()
+                os._exit(0)
+            assert os.waitpid(child, 0)[1] == 0
+
+        def add_and_close():
+            print(hits.do(Counter.add, 1), flush=True)
+            in_child(lambda: print(hits.do(Counter.add, 1), flush=True))
+            client.close()
+            try:
+                hits.do(Counter.add, 1)
+            except Stopped:
+                print("closed", flush=True)
+
+        async def with_asyncio():
+            async with aio.connect(links.address) as client:
+                add = client.part(lambda app: app.hits).do
+                work = lambda: print(asyncio.run(add(Counter.add, 1)), flush=True)
+                await asyncio.to_thread(in_child, work)
+
+        links = quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0))
+        storage = quorum.MemoryStorage(members=quorum.Members(["a"]))
+        with blocking.open_replica("a", App(), storage=storage, links=links):
+            client = blocking.connect(links.address).open()
+            hits = client.part(lambda app: app.hits)
+            print(hits.do(Counter.add, 1), flush=True)
+            in_child(add_and_close)
+            asyncio.run(with_asyncio())
+            print(hits.do(Counter.add, 1), flush=True)
+    """
+    assert ("1\n2\n3\nclosed\n4\n5\n", [], 0) == run_program(text)
+
+
+def test_servers_for_asyncio_and_threads_accept_clients():
+    """Their members can then be managed from outside."""
+    text = """
+        import quorum
+
+        def over_tcp():
+            return settings() | {"links": quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0))}
+
+        async def run(arguments):
+            async with aio.open_server(**arguments) as server:
+                aio.accept_clients(server, arguments["links"])
+                async with aio.connect(arguments["links"].address) as client:
+                    print((await client.status()).leader, flush=True)
+
+        asyncio.run(run(over_tcp()))
+        with blocking.open_server(**(arguments := over_tcp())) as server:
+            blocking.accept_clients(server, arguments["links"])
+            with blocking.connect(arguments["links"].address) as client:
+                print(client.status().leader, flush=True)
+    """
+    assert ("a\nclosed True\na\nclosed True\n", [], 0) == run_program(text)
+
+
 def test_an_opened_server_runs_until_it_is_closed():
     """A second `close` has no effect. A server without any reference runs until the exit."""
     text = """

@@ -153,8 +153,10 @@ class JournalFiles:
             self._lock = disk.lock(directory / "lock")
         except BlockingIOError:
             raise StorageError(
-                f"{directory} is in use by another process (or storage). It was not touched: stop "
-                "the other one, or use another directory"
+                f"{directory} is in use by another process (or storage). It was not touched. A "
+                "directory belongs to one server, so the workers of a web server cannot each open "
+                "it: run the server as a process of its own (`python -m quorum serve`), and use "
+                "`quorum.connect` in the workers. Otherwise stop the other process"
             ) from None
         try:
             recovery, recovered = self._read()

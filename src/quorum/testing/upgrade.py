@@ -138,7 +138,8 @@ def _unsafe_types(old: Replicated[Any], new: Replicated[Any], key: str, what: st
             if is_tag:
                 yield (
                     f"`{name}` in {what} has gained or lost a twin with equal fields in its union, "
-                    f"or was renamed: keep its name, and give a new class a required field of its own"
+                    f"or was renamed: keep its name, and give a new class a required field of its "
+                    f"own"
                 )
             elif found.kind in problems:
                 place = f"`{found.place.removeprefix('.')}` in " if found.place else ""

@@ -13,7 +13,7 @@ the last request that is known to have arrived, which leaves time for some failu
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from logging import DEBUG
 from math import inf
@@ -26,8 +26,10 @@ from quorum.errors import (
     AppliedWithoutResult,
     CommandFailed,
     ConfigError,
+    ProposalError,
     SessionExpired,
     StateDiffers,
+    Stopped,
     Unavailable,
 )
 from quorum.log import log_event
@@ -43,6 +45,9 @@ from quorum.trio.retry import FinalError, pauses, retry, within
 Propose: TypeAlias = Callable[[bytes], Awaitable[Any]]
 """Makes one attempt to have a command applied, at the server that is believed to lead."""
 
+OPEN_SECONDS: Final = 1.0
+"""The timeout of the one attempt to register a session before the `async with` block begins."""
+
 CLOSE_SECONDS: Final = 1.0
 """The timeout for closing the session on the servers when the `async with` block ends."""
 
@@ -54,21 +59,18 @@ class Session:
     awaits each of its commands has them applied in its order.
     """
 
-    def __init__(
-        self,
-        propose: Propose,
-        opened: tuple[int, int, int],
-        last_contact: float,
-        random: Random,
-        timeout: float,
-    ) -> None:
-        self.id, ttl_ms, self._window = opened
+    def __init__(self, propose: Propose, ttl_ms: int, random: Random, timeout: float) -> None:
+        self.id = 0
+        """The number that the servers have given to the session; 0 until they have answered."""
         self.ttl = ttl_ms / 1000
         """Seconds without a request after which the session ends."""
         self.expired = False
         """True once the servers have ended the session, or it was closed."""
         self._propose = propose
-        self._last_contact = last_contact
+        self._ttl_ms = ttl_ms
+        self._window = 0
+        self._last_contact = 0.0
+        self._beginning, self._begun = trio.Lock(), trio.Event()
         self._random = random
         self._timeout = timeout
         self._next = 1
@@ -90,6 +92,13 @@ class Session:
             Unavailable: there was no result within the session's timeout.
 
         """
+        while not self.id:
+            try:
+                waited = await self._begin(waited)
+            except Unavailable as error:
+                if not patient or isinstance(error, StateDiffers):  # that needs an operator
+                    raise
+                waited = 0.0
         timeout = inf if patient else self._timeout
         while self._next - self._lowest_in_flight >= self._window:
             began = trio.current_time()
@@ -120,12 +129,43 @@ class Session:
     @property
     def is_stale(self) -> bool:
         """True if the session has ended, or half its time to live has passed without contact."""
-        return self.expired or trio.current_time() > self._last_contact + self.ttl / 2
+        is_silent = self.id != 0 and trio.current_time() > self._last_contact + self.ttl / 2
+        return self.expired or is_silent
 
     @property
     def _lowest_in_flight(self) -> int:
         """The lowest sequence number in flight: no caller needs the results before it."""
         return next(iter(self._in_flight), self._next)
+
+    async def _begin(self, waited: float) -> float:
+        """Register, unless another task does so first; return the seconds waited by then."""
+        began = trio.current_time() - waited
+        async with self._beginning:
+            if not self.id:
+                await retry(
+                    self._register,
+                    random=self._random,
+                    timeout=self._timeout,
+                    waited=trio.current_time() - began,
+                    writes=False,
+                )
+        return trio.current_time() - began
+
+    async def _register(self) -> None:
+        """Make one attempt to register with the servers. Extra sessions from retries expire."""
+        if self.expired:
+            raise FinalError(self._make_expired)
+        sent = trio.current_time()
+        match await self._propose(open_request(self._ttl_ms)):
+            case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
+                self.id, self.ttl, self._window = id, ttl_ms / 1000, window
+                self._last_contact = sent
+                self._begun.set()
+            case answer:
+                raise ConfigError(
+                    f"the servers answered {answer!r:.100}, which is not a session: their state "
+                    f"machine must be wrapped in quorum.Sessions"
+                )
 
     async def _send(self, request: bytes) -> Any:
         """Send a request once. An answer proves that the session was open when it was sent."""
@@ -156,6 +196,7 @@ class Session:
 
     async def keep_alive(self) -> None:
         """Send keepalives until the session has ended; never raise."""
+        await self._begun.wait()
         attempts = pauses(self._random)
         while not self.expired:
             due = self._last_contact + self.ttl / 3
@@ -175,9 +216,10 @@ class Session:
 
     async def close(self) -> None:
         """End the session on the servers if they answer soon; otherwise it will expire there."""
-        if self.expired:
-            return
+        was_open = self.id != 0 and not self.expired
         self.expired = True
+        if not was_open:
+            return
         with trio.move_on_after(CLOSE_SECONDS, shield=True):
             try:
                 await self._propose(close_request(self.id))
@@ -195,6 +237,9 @@ async def open_session(
     random: Random | None = None,
 ) -> AsyncIterator[Session]:
     """Open a session for as long as the `async with` block.
+
+    It does not wait for a leader. If one attempt to register the session fails, the block begins,
+    and the first command registers it.
 
     Args:
         propose: makes one attempt at a server that runs `quorum.Sessions`, and returns the result
@@ -220,7 +265,9 @@ async def open_session(
         return await within(timeout, partial(propose, request))
 
     attempt = propose if timeout == inf else propose_in_time
-    session = await begin_session(attempt, ttl_ms, random, timeout)
+    session = Session(attempt, ttl_ms, random, timeout)
+    with trio.move_on_after(OPEN_SECONDS), suppress(ProposalError, Stopped):
+        await session._register()  # noqa: SLF001 - it makes the session
     problem: Exception | None = None
     try:
         async with trio.open_nursery() as nursery:
@@ -237,52 +284,20 @@ async def open_session(
         raise problem
 
 
-async def begin_session(
-    propose: Propose,
-    ttl_ms: int,
-    random: Random,
-    timeout: float,  # noqa: ASYNC109 - it also limits each command
-    *,
-    waited: float = 0.0,
-) -> Session:
-    """Open a session without a context manager. Extra sessions from retries simply expire."""
-    sent = 0.0
-
-    async def attempt() -> Any:
-        nonlocal sent
-        sent = trio.current_time()
-        return await propose(open_request(ttl_ms))
-
-    match await retry(attempt, random=random, timeout=timeout, waited=waited, writes=False):
-        case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
-            return Session(propose, (id, ttl_ms, window), sent, random, timeout)
-        case answer:
-            raise ConfigError(
-                f"the servers answered {answer!r:.100}, which is not a session: their state "
-                f"machine must be wrapped in quorum.Sessions"
-            )
-
-
 class LazySession:
     """A session that is opened for the first command, and again after it has ended."""
 
     def __init__(self, propose: Propose, random: Random, timeout: float) -> None:
-        self._propose, self._random, self._timeout = propose, random, timeout
-        self._session: Session | None = None
-        self._opening = trio.Lock()
+        self._make = partial(Session, propose, 0, random, timeout)
+        self._session = self._make()
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
         while True:
+            if self._session.is_stale:
+                self._session = self._make()
             try:
-                session, waited = await self._open(waited)
-            except Unavailable as error:
-                if patient and not isinstance(error, StateDiffers):  # that needs an operator
-                    waited = 0.0
-                    continue
-                raise
-            try:
-                return await session.propose(command, patient=patient, waited=waited)
+                return await self._session.propose(command, patient=patient, waited=waited)
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise
@@ -290,18 +305,4 @@ class LazySession:
 
     async def close(self) -> None:
         """See `Session.close`."""
-        if self._session is not None:
-            await self._session.close()
-
-    async def _open(self, waited: float) -> tuple[Session, float]:
-        """Return an open session, and the seconds that the caller has waited by then."""
-        if self._session is not None and not self._session.is_stale:
-            return self._session, waited  # without the lock, for which callers would queue up
-        began = trio.current_time() - waited
-        async with self._opening:
-            if self._session is None or self._session.is_stale:
-                waited = trio.current_time() - began
-                self._session = await begin_session(
-                    self._propose, 0, self._random, self._timeout, waited=waited
-                )
-            return self._session, trio.current_time() - began
+        await self._session.close()

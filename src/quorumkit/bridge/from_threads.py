@@ -138,6 +138,8 @@ class ThreadCallers(Callers[Sleeper]):
         self._exit(task)
 
     def _exit(self, task: ContextTask[Any]) -> None:
+        if self.portal.is_inherited:  # the parent process goes on using it
+            return
         token = _deadline.set(inf)
         try:
             self.run(task.exit)

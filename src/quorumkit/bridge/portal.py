@@ -87,6 +87,11 @@ class Portal:
         """True if no further calls are started, or this is a forked process."""
         return self._ending or self._forks != len(_FORKS)
 
+    @property
+    def is_inherited(self) -> bool:
+        """True if this is a forked process, and the loop runs in its parent."""
+        return self._forks != len(_FORKS)
+
     def post(self, start: Start[T], reply: Reply[T]) -> None:
         """Queue a call until `flush`. `reply` gets its result or error in any case."""
         if self._forks != len(_FORKS):

@@ -295,7 +295,7 @@ def test_a_union_gains_a_member_with_equal_fields_in_a_rolling_upgrade():
 
 @pytest.mark.parametrize("before", [Withdraw | Close, Withdraw])
 def test_the_first_twin_of_a_class_cannot_be_added_later(before):
-    """Stored values do not say which class they have. `check_upgrade` reports it; nobody guesses."""
+    """Stored values do not name their class. `check_upgrade` reports it, and nobody guesses."""
     old = Replicated(keeper(before)())
     payload = call(old, Withdraw(1))
 

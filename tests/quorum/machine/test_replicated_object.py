@@ -212,7 +212,7 @@ class Bare:
         (Idle(), "Idle has no commands: mark methods"),
         (
             Holder(),
-            "a Holder cannot be put into a snapshot, its field `random`: Random is not a supported",
+            "a Holder cannot be put into a snapshot, its field `random`: Random is not",
         ),
         (
             Priced(),

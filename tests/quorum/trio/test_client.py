@@ -81,6 +81,25 @@ async def servers(nursery):
     return Servers(nursery)
 
 
+async def test_exceptions_reach_a_client_as_their_own_class(servers):
+    """That holds for commands and for reads."""
+    await servers.start("a")
+    async with quorum.connect([servers.at["a"]]) as client:
+        with pytest.raises(ZeroDivisionError):
+            await client.do(App.divide, 0)
+        with pytest.raises(ZeroDivisionError):
+            await client.read(App.inverse)
+
+
+async def test_a_client_upgrades_the_cluster(servers):
+    """A follower accepts the request, too."""
+    await servers.start("abc")
+    follower = min({*"abc"} - {await servers.replicas["a"].server.wait_leader()})
+    async with quorum.connect([servers.at[follower]]) as client:
+        await client.upgrade(2)
+        await client.do(App.reset)
+
+
 async def test_commands_and_watches_survive_the_loss_of_the_only_known_server(servers, nursery):
     """It is the leader, and stops with commands in flight. Each is applied once."""
     await servers.start("abc")

@@ -503,6 +503,21 @@ async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
             pass
 
 
+async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
+    """So a web server can answer its health checks. The first command registers the session."""
+    await cluster.start()
+    cluster.out_of_reach = True
+
+    async with open_session(cluster.propose, timeout=10.0) as session:
+        assert session.id == 0
+        with pytest.raises(Unavailable, match="nothing was written"):
+            await session.propose(b"x")
+        cluster.out_of_reach = False
+        await session.propose(b"x")
+        await trio.sleep(2 * session.ttl)
+        await session.propose(b"x")
+
+
 @pytest.mark.parametrize("ttl", [0.0, -1.0, float("nan"), float("inf")])
 async def test_an_invalid_time_to_live_is_refused(autojump_clock, cluster, ttl):
     """The error comes before any request is sent."""

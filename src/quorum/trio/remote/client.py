@@ -7,11 +7,11 @@ async with quorum.connect(["10.0.0.1:7000", "10.0.0.2:7000"]) as counter:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path as FilePath
 from random import Random
-from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar
 
 import trio
 from attrs import frozen
@@ -56,11 +56,16 @@ class Status:
     members: Members
 
 
+Connect: TypeAlias = "Callable[[], AbstractAsyncContextManager[Client]]"
+"""Opens another client with the same settings."""
+
+
 class _Calls:
     """The connection, session and retry policy that a client shares with its parts."""
 
-    def __init__(self, channel: Channel, root: Any, claims: Claims) -> None:
+    def __init__(self, channel: Channel, root: Any, claims: Claims, again: Connect) -> None:
         timeout = claims.timeout
+        self.connect_again = again
         self.channel, self.root, self.claims = channel, root, claims
         self.seconds = min(timeout, TIMEOUT)
         self.timeout, self.view = timeout, View()
@@ -180,6 +185,13 @@ class Client:
             mark = unpack_mark(packed)
             await write_backup(FilePath(path), mark, _RemoteSnapshot(calls, mark.index, size), disk)
         return mark.index
+
+    def _connect_again(self) -> AbstractAsyncContextManager[Client]:
+        """Return a new client of the whole object, for a forked process."""
+        return self._calls.connect_again()
+
+    def _same_part_of(self, root: Client) -> Client:
+        return Client(root._calls, self._path)
 
     def _claim(
         self,
@@ -308,10 +320,11 @@ async def connect(
         ConfigError: there is no address, or one is invalid.
 
     """
-    servers = servers.split(",") if isinstance(servers, str) else servers
+    servers = servers.split(",") if isinstance(servers, str) else list(servers)
+    again = partial(connect, servers, state_type, tls=tls, timeout=timeout)
     async with shielded_tasks() as nursery:
         claims = Claims(nursery, timeout)
-        calls = _Calls(Channel(servers, tls, nursery), state_type, claims)
+        calls = _Calls(Channel(servers, tls, nursery), state_type, claims, again)
         try:
             yield Client(calls)
         finally:

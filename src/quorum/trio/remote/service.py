@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import cbor2
 import trio
@@ -35,6 +35,9 @@ from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, open_current_snapshot
 from quorumkit.nursery import background_tasks
 
+if TYPE_CHECKING:
+    from quorumkit.bridge.callers import Facade
+
 REQUEST_BYTES_MAX: Final = 128 << 20
 """Memory for all clients' requests and unsent replies. Further requests fail with `Overloaded`."""
 
@@ -42,12 +45,16 @@ TASK_BYTES: Final = 8 << 10
 """The overhead that is charged for each request in addition to its size."""
 
 
-def accept_clients(server: Server, links: TcpLinks, machine: Replicated[Any] | None = None) -> None:
-    """Let `quorum.connect` and `python -m quorum.members` reach a server of `open_server`.
+def accept_clients(
+    server: Server | Facade[Any, Server], links: TcpLinks, machine: Replicated[Any] | None = None
+) -> None:
+    """Let `quorum.connect` and `python -m quorum members` reach a server of `open_server`.
 
+    The server may be one of `quorum.aio` or `quorum.blocking`, which have this function, too.
     `open_replica` calls this by itself. Without its `machine`, clients can only manage members.
     """
-    links.clients.serve = Service(server, links, machine).serve
+    inner = server if isinstance(server, Server) else server.inner
+    links.clients.serve = Service(inner, links, machine).serve
 
 
 class Service:

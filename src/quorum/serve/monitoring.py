@@ -1,0 +1,83 @@
+"""Answers the health checks and the requests for metrics of one server, without a web framework.
+
+Each connection carries one request. Only its first line counts, and nothing can be changed.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+import attrs
+import trio
+
+from quorum.health import check
+from quorum.trio.server import Server
+
+REQUEST_BYTES_MAX: Final = 16 << 10
+REQUEST_SECONDS: Final = 5.0
+CONNECTIONS_MAX: Final = 64
+"""Further connections are closed at once, so that they cannot use up the server's files."""
+
+
+class _Response(NamedTuple):
+    status: HTTPStatus
+    body: bytes
+    content_type: str = "text/plain; charset=utf-8"
+
+
+class Monitoring:
+    """Serves `/health/live`, `/health/ready` and `/metrics`."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+
+    async def answer(self, stream: trio.SocketStream) -> None:
+        """Answer the request on a new connection."""
+        if not self._connections.available_tokens:
+            return
+        with trio.move_on_after(REQUEST_SECONDS), suppress(trio.BrokenResourceError):
+            async with self._connections:
+                request = b""
+                while b"\r\n\r\n" not in request:
+                    received = await stream.receive_some(REQUEST_BYTES_MAX)
+                    request += received
+                    if not received or len(request) > REQUEST_BYTES_MAX:
+                        return
+                await stream.send_all(self._respond(request))
+
+    def _respond(self, request: bytes) -> bytes:
+        method, _, rest = request.partition(b" ")
+        status, body, content_type = self._page(rest.partition(b" ")[0].partition(b"?")[0])
+        head = (
+            f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: {content_type}\r\n"
+            f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+        )
+        return head.encode() + (b"" if method == b"HEAD" else body)
+
+    def _page(self, path: bytes) -> _Response:
+        match path:
+            case b"/health/live":
+                return _Response(HTTPStatus.OK, b"ok\n")
+            case b"/health/ready":
+                readiness = check(self._server.statistics())
+                status = HTTPStatus.OK if readiness.ready else HTTPStatus.SERVICE_UNAVAILABLE
+                body = json.dumps(attrs.asdict(readiness)).encode()
+                return _Response(status, body, "application/json")
+            case b"/metrics":
+                return self._metrics()
+            case _:
+                return _Response(HTTPStatus.NOT_FOUND, b"try /health/ready or /metrics\n")
+
+    def _metrics(self) -> _Response:
+        try:
+            from prometheus_client import REGISTRY, generate_latest  # noqa: PLC0415 - an extra
+
+            from quorum.metrics import exported  # noqa: PLC0415 - as above
+        except ImportError:
+            return _Response(HTTPStatus.NOT_IMPLEMENTED, b"install quorumkit[metrics]\n")
+        with exported(self._server, REGISTRY):
+            return _Response(HTTPStatus.OK, generate_latest(), "text/plain; version=0.0.4")

@@ -1,0 +1,124 @@
+"""`python -m quorum serve`, and the tools beside it."""
+
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack, suppress
+
+import httpx
+import pytest
+
+from benchmarks.cluster import free_ports
+from quorum import blocking
+from quorum.__main__ import COMMANDS, main
+from quorum.batteries import Counter
+from tests.quorum.net.test_tls import Issuer
+
+SERVE = ("serve", "quorum.batteries:Counter")
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Return a function that starts a server, which is killed after the test."""
+    with ExitStack() as stack:
+
+        def start(directory, *options):
+            line = [sys.executable, "-m", "quorum", *SERVE, "--data-dir", tmp_path / directory]
+            process = stack.enter_context(subprocess.Popen([*line, *options]))
+            stack.callback(process.kill)
+            return process
+
+        yield start
+
+
+def addresses(count):
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
+
+
+def get(address, path):
+    for _ in range(600):
+        with suppress(httpx.ConnectError):
+            return httpx.get(f"http://{address}{path}", trust_env=False)
+        time.sleep(0.1)
+    raise AssertionError(f"{address} does not answer")
+
+
+def test_one_server_needs_only_a_directory_and_an_address(start, tmp_path, capsys):
+    """It keeps its state over a restart, and a second process is told how to share it."""
+    address, other = addresses(2)
+    with blocking.connect(address, timeout=60) as counter:
+        first = start("a", "--listen", address)
+        assert counter.do(Counter.add, 1) == 1
+        assert main([*SERVE, "--data-dir", str(tmp_path / "a"), "--listen", other]) == 1
+        assert "use `quorum.connect` in the workers" in capsys.readouterr().err
+        first.send_signal(signal.SIGTERM)
+        assert first.wait() == 0
+
+        start("a", "--listen", address)
+        assert counter.do(Counter.add, 1) == 2
+        assert main(["backup", "save", address, str(tmp_path / "backup")]) == 0
+
+
+def test_servers_with_tls_report_their_health(start, tmp_path, capsys):
+    """Health checks are answered without a leader. Clients and tools need a certificate."""
+    issuer, (*ports, http) = Issuer(tmp_path), addresses(3)
+    members = ",".join(map("=".join, zip("ab", ports, strict=True)))
+
+    def tls(name):
+        files = issuer.issue(name)
+        return "--tls", *map(str, (files.certificate, files.key, files.authority))
+
+    common = "--members", members, "--tls-clients", "web"
+    start("a", "--listen", ports[0], "--http", http, *common, *tls("a"))
+    assert get(http, "/health/live").status_code == 200
+    assert get(http, "/health/ready").status_code == 503
+    assert 'quorum_has_leader{server="a"} 0' in get(http, "/metrics").text
+    assert get(http, "/").status_code == 404
+
+    start("b", "--name", "b", *common, *tls("b"))
+    with blocking.connect(members, tls=issuer.issue("web"), timeout=60) as counter:
+        counter.do(Counter.add, 1)
+        if counter.status().leader != "a":
+            counter.transfer_leadership("a")
+    assert main(["members", *tls("web"), members, "list"]) == 0
+    assert "leader" in capsys.readouterr().out.splitlines()[0]
+    assert get(http, "/health/ready").json()["ready"]
+
+
+def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
+    """Without it, the other one of two voters could not be elected."""
+    ports = addresses(2)
+    members = ",".join(map("=".join, zip("ab", ports, strict=True)))
+    servers = {name: start(name, "--name", name, "--members", members) for name in "ab"}
+    with blocking.connect(members, timeout=60) as counter:
+        status = counter.status()
+    capfd.readouterr()
+
+    servers[status.leader].send_signal(signal.SIGINT)
+
+    assert servers[status.leader].wait() == 0
+    assert f"term {status.term + 1}" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("arguments", "words"),
+    [
+        (["serve", "no_such_module:Shop"], "cannot be loaded, No module named"),
+        (SERVE, "--data-dir is missing"),
+        ([*SERVE, "--data-dir", "unused"], "give --members, or --listen"),
+        ([*SERVE, "--data-dir", "unused", "--members", "a=127.0.0.1:1"], "name is missing"),
+    ],
+)
+def test_wrong_settings_are_reported_in_one_line(arguments, words, capsys):
+    """Nothing is started."""
+    assert main(arguments) == 1
+    assert words in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_each_tool_is_a_subcommand(command, capsys):
+    """Its help uses that name."""
+    with pytest.raises(SystemExit, match="0"):
+        main([command, "--help"])
+    assert f"usage: python -m quorum {command}" in capsys.readouterr().out
