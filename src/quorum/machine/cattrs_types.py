@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import is_dataclass
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
-import attrs
 import cbor2
 from cattrs import StructureHandlerNotFoundError
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
@@ -60,13 +58,12 @@ def _hooks(kind: Any) -> Hooks:
 
 def _check_parts(kind: Any, seen: set[Any]) -> None:
     """Look up the hooks that models and unions would look up only at their first use."""
-    if is_model(kind) or attrs.has(kind) or is_dataclass(kind):
-        parts = () if kind in seen or kind in CUSTOM_TYPES else field_hints(kind).values()
-        seen.add(kind)
-    elif get_origin(kind) in (Annotated, Literal):
-        parts = get_args(kind)[:1] if get_origin(kind) is Annotated else ()
-    else:
-        parts = get_args(kind)
+    origin, parts = get_origin(kind) or kind, list(get_args(kind))
+    if origin in (Annotated, Literal):
+        parts = parts[:1] if origin is Annotated else []
+    elif isinstance(origin, type) and field_names(origin) and origin not in seen:
+        seen.add(origin)
+        parts += field_hints(origin).values()
     for part in parts:
         _check_parts(part, seen)
         if is_model(kind) or (needs_hooks(kind) and part is not NoneType):

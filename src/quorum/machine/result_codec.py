@@ -7,7 +7,7 @@ A tag byte, and what belongs to it; lengths and counts are u32, little-endian:
     f  eight bytes, IEEE 754
     s  length · UTF-8      b  length · bytes
     !  length · the reason of a `Failed`, UTF-8      ?  the same of a `WithoutResult`
-    x  length · the reason of a `Failed` that has details · length · the details
+    #  length · the reason of a `Failed` that has details · length · the details
     l  count · values      t  count · values      d  count · key and value, each in the dict's order
 
 CBOR is unsuitable here, because it turns tuples into lists and decodes more types than we want.
@@ -30,7 +30,7 @@ _LENGTH = struct.Struct("<I")
 _TAGGED_LENGTH = struct.Struct("<BI")
 _FLOAT = struct.Struct("<d")
 _NONE, _TRUE, _FALSE, _INT, _FLOATING, _STR, _BYTES, _LIST, _TUPLE, _DICT = b"NTFifsbltd"
-_FAILED, _FAILED_WITH_DETAILS, _WITHOUT_RESULT = b"!x?"
+_FAILED, _FAILED_WITH_DETAILS, _WITHOUT_RESULT = b"!#?"
 _CONSTANTS: Final = {_NONE: None, _TRUE: True, _FALSE: False}
 
 

@@ -7,7 +7,6 @@ possible, the encoding has one more key, the *tag*, which contains the name of t
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from datetime import date, datetime
 from enum import Enum
 from functools import cache
 from ipaddress import (
@@ -104,7 +103,7 @@ def union_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     members, hooks_of = members_of(kind), cache(hooks_of)
     records, tags = _records(members), tags_of(members)
     by_class = {_class_of(each.member): each.member for each in records}
-    native = {each for each in members if each in (*NATIVE_TYPES, NoneType, date, datetime)}
+    native = {each for each in members if each in (*NATIVE_TYPES, NoneType)}
     others = tuple(each for each in members if each not in native and not _is_record(each))
 
     def to_plain(value: Any) -> Any:

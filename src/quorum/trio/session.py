@@ -70,7 +70,7 @@ class Session:
         self._ttl_ms = ttl_ms
         self._window = 0
         self._last_contact = 0.0
-        self._beginning, self._begun = trio.Lock(), trio.Event()
+        self._beginning = trio.Lock()
         self._random = random
         self._timeout = timeout
         self._next = 1
@@ -160,7 +160,6 @@ class Session:
             case [int(id), int(ttl_ms), int(window)] if min(id, ttl_ms, window) > 0:
                 self.id, self.ttl, self._window = id, ttl_ms / 1000, window
                 self._last_contact = sent
-                self._begun.set()
             case answer:
                 raise ConfigError(
                     f"the servers answered {answer!r:.100}, which is not a session: their state "
@@ -195,9 +194,13 @@ class Session:
         )
 
     async def keep_alive(self) -> None:
-        """Send keepalives until the session has ended; never raise."""
-        await self._begun.wait()
+        """Register if necessary, and send keepalives until the session has ended; never raise."""
         attempts = pauses(self._random)
+        while not self.id and not self.expired:
+            try:
+                await self._begin(0.0)
+            except Exception:  # noqa: BLE001 - a command would report the same error
+                await trio.sleep(next(attempts))
         while not self.expired:
             due = self._last_contact + self.ttl / 3
             if trio.current_time() < due:
@@ -239,7 +242,7 @@ async def open_session(
     """Open a session for as long as the `async with` block.
 
     It does not wait for a leader. If one attempt to register the session fails, the block begins,
-    and the first command registers it.
+    and the attempts go on in the background. Commands wait for them.
 
     Args:
         propose: makes one attempt at a server that runs `quorum.Sessions`, and returns the result

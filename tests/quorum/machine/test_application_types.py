@@ -155,6 +155,7 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
         ),
         (dict[timedelta, set[UUID]], {timedelta(1): {ID, UUID(int=1)}}),
         (list[IPv4Address | IPv6Address | None], [ip_address("::1"), None]),
+        (list[UUID | datetime | None], [ID, datetime(2026, 1, 1, tzinfo=UTC)]),
         (list[UUID | str], [ID, str(ID)]),
         (list[timedelta | int], [timedelta(1), 1]),
         (Any, [ID, Decimal("1.0")]),
@@ -188,6 +189,14 @@ def test_a_model_keeps_its_secrets_and_knows_which_fields_were_given():
     for copy in (result, *restored(Owner, machine).state.values):
         assert copy.model_fields_set == OWNER.keys()
         assert copy.password.get_secret_value() == "x"
+
+
+def test_a_model_takes_the_time_zones_that_pydantic_has_parsed():
+    """They are of a class of its own."""
+    machine = Replicated(keeper(Owner)())
+    for seen in ("2026-01-01T12:00:00.000001Z", "2026-01-01T12:00:00+02:00"):
+        owner = Owner.model_validate(OWNER | {"seen": seen})
+        assert apply(machine, call(machine, owner)).model_dump_json() == owner.model_dump_json()
 
 
 class Zone(tzinfo):

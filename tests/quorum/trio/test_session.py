@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
+from contextlib import asynccontextmanager
 from random import Random
 
 import pytest
@@ -157,9 +158,13 @@ async def cluster(nursery):
     return Cluster(nursery)
 
 
-def open_at(cluster, **options):
-    """A session with steady pauses."""
-    return open_session(cluster.propose, random=Random(1), **options)
+@asynccontextmanager
+async def open_at(cluster, **options):
+    """A session with steady pauses. If servers run, it is opened once they have a leader."""
+    if cluster.servers:
+        await cluster.leader()
+    async with open_session(cluster.propose, random=Random(1), **options) as session:
+        yield session
 
 
 async def test_a_command_is_applied_and_its_result_returned(autojump_clock, cluster):
@@ -203,6 +208,7 @@ async def test_retryable_errors_do_not_reach_the_caller(autojump_clock, cluster,
     await cluster.leader()
     cluster.before.append(error)
     async with open_at(cluster) as session:
+        await trio.sleep(1)
         cluster.before.extend([error, error])
         assert ("a", 1) == await session.propose(b"a")
         assert [1, 1, 1] == cluster.numbers()
@@ -504,7 +510,7 @@ async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
 
 
 async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
-    """So a web server can answer its health checks. The first command registers the session."""
+    """So a web server can answer its health checks. The session is registered later."""
     await cluster.start()
     cluster.out_of_reach = True
 

@@ -108,9 +108,9 @@ async def test_a_session_gives_up_an_attempt_that_never_ends(autojump_clock):
     async def propose(command):
         await trio.sleep_forever()
 
-    with trio.fail_after(1.1), pytest.raises(Unavailable):
-        async with quorum.open_session(propose, timeout=1):
-            pass
+    async with quorum.open_session(propose, timeout=1) as session:
+        with trio.fail_after(1.1), pytest.raises(Unavailable):
+            await session.propose(b"")
 
 
 async def test_an_impatient_client_moves_on_from_a_stalled_server():
