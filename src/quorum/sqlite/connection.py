@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from hashlib import shake_128
 from pathlib import Path
@@ -38,6 +39,10 @@ _LOCAL_FUNCTIONS: Final = {
     "sqlite_offset": 1,
 }
 """Functions that describe one server, and their numbers of arguments."""
+
+_ONE_TRANSACTION: Final = "a command is one transaction: return to commit, or raise to roll back"
+_ROWID_MAX: Final = 2**63 - 1
+"""After this row ID SQLite chooses random ones, or reports a full disk."""
 
 _LOCAL_TABLES: Final = (PREFIX, "dbstat", "sqlite_dbpage", "sqlite_stmt")
 _SCHEMA_PRAGMAS: Final = frozenset(
@@ -131,6 +136,12 @@ class Connection(sqlite3.Connection):
         """See `Cursor.executescript`."""
         return self.cursor().executescript(script)
 
+    def commit(self) -> NoReturn:
+        """Refuse to end the transaction, which is the state machine's."""
+        raise sqlite3.NotSupportedError(_ONE_TRANSACTION)
+
+    rollback = __enter__ = commit
+
     # For the state machine.
 
     def run(self, sql: str, *parameters: Any) -> list[Any]:
@@ -161,6 +172,8 @@ class Connection(sqlite3.Connection):
         if not self.in_transaction:
             return "a ROLLBACK conflict clause or trigger has undone the command"
         problem = ""
+        if self.run("SELECT last_insert_rowid()") == [(_ROWID_MAX,)]:
+            problem = f"the row ID {_ROWID_MAX} is reserved"
         if self._changes_tables:
             self._changes_tables = False
             tables = self.run("SELECT sql FROM sqlite_schema WHERE type = 'table'")
@@ -174,7 +187,8 @@ class Connection(sqlite3.Connection):
     def abort(self) -> None:
         """End the statement under way, and refuse all others. Any thread may call this."""
         self.fault = MachineFailed("the server has stopped")
-        self.interrupt()
+        with suppress(sqlite3.ProgrammingError):  # it is closed already
+            self.interrupt()
 
     def close(self) -> None:
         """Close the connection, and roll back what is not committed."""
@@ -193,8 +207,11 @@ class Connection(sqlite3.Connection):
 
     def judge(self, error: Exception) -> Exception:
         """Return the exception for the command, and remember an error of this computer."""
-        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_LOCKED:
-            return sqlite3.OperationalError(f"{error} by an unfinished SELECT of this command")
+        if getattr(error, "sqlite_errorcode", None) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            # We hold the write lock, so the command is in its own way, as on all other servers.
+            return sqlite3.OperationalError(
+                f"{error}: fetch all rows of its other statements first"
+            )
         if is_local(error):
             self.fault = error
         elif self._refusal:
@@ -210,7 +227,7 @@ class Connection(sqlite3.Connection):
             return sqlite3.SQLITE_OK
         name = ((second if action in _TABLE_IS_SECOND else first) or "").lower()
         if action == sqlite3.SQLITE_TRANSACTION:
-            self._refusal = "a command is one transaction: return to commit, or raise to roll back"
+            self._refusal = _ONE_TRANSACTION
         elif action == sqlite3.SQLITE_PRAGMA:
             if name in _SCHEMA_PRAGMAS or (name in _EXTENSION_PRAGMAS and second is None):
                 return sqlite3.SQLITE_OK

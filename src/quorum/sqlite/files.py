@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from tempfile import mkdtemp
-from threading import Lock
+from threading import RLock
 from typing import Final
 
 import trio
@@ -41,7 +41,7 @@ class Files:
         """Open the database in this directory, or a temporary one that is never synced."""
         self.is_durable = directory is not None
         self.directory = directory or Path(mkdtemp(prefix="quorum-"))
-        self._lock = Lock()
+        self._lock = RLock()  # the garbage collector may end a `reading` at any time
         self._idle: list[sqlite3.Connection] = []
         self._is_closed = False
         found = self.directory.glob("database-*.sqlite")

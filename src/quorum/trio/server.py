@@ -118,6 +118,8 @@ class Server:
         So it sees the state machine at one moment. For a machine that is `InThread` it runs outside
         the event loop, and may be slow. After `read_barrier` the read is linearizable.
         """
+        if self._loop.host.thread is not None:
+            self._pending.raise_if_closed()
         return await self._loop.host.look(function)
 
     async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:

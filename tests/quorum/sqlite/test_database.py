@@ -77,6 +77,7 @@ def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement
         "CREATE TABLE t (a DEFAULT CURRENT_TIME); INSERT INTO t DEFAULT VALUES",
         "SELECT total_changes()",
         "SELECT sqlite_version()",
+        "INSERT INTO items VALUES (9223372036854775807, 'last')",
         "COMMIT",
         "RELEASE quorum_command",
         "PRAGMA synchronous = OFF",
@@ -198,6 +199,24 @@ def test_a_table_that_a_command_locks_itself_stops_no_server():
     machine = start(kind=Careless)
     results = apply(machine, 1, run(ADD("a"), ADD("b"), ADD("c")), encode(Careless.drop))
     assert "locked" in results[1].reason
+
+
+def test_the_connection_does_not_commit_for_a_command():
+    """The usual ways to end a transaction in `sqlite3` fail with the reason."""
+
+    class Habitual(Shop):
+        @command
+        def save(self, *, block: bool) -> None:
+            self.add("a")
+            if not block:
+                self.db.commit()
+            with self.db:
+                pass
+
+    machine = start(kind=Habitual)
+    results = apply(machine, 1, *(encode(Habitual.save, block=each) for each in (False, True)))
+    assert all("return to commit" in each.reason for each in results)
+    assert [] == names(machine)
 
 
 def test_queries_cannot_write_and_may_use_the_clock():

@@ -161,6 +161,30 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     assert 1 == machine.exports
 
 
+async def test_a_machine_on_disk_gets_a_snapshot_only_after_the_log_has_adopted_it(
+    nursery, tmp_path
+):
+    """Otherwise a crash could leave it ahead of its log."""
+    cluster = await start_cluster(nursery, tmp_path, FileJournal, names=("ann",))
+    leader = await cluster.leader()
+    await leader.propose_many(COMMANDS)
+    await leader.take_snapshot()
+    await cluster.start("bob")
+    storage, before_reset = cluster.storages["bob"], []
+    persist = storage.persist
+
+    async def persist_slowly(batch):
+        if any(order.reset for order in batch):
+            await trio.sleep(0.3)
+            before_reset.append(list(cluster.machines["bob"].commands))
+        await persist(batch)
+
+    storage.persist, storage.persist_nowait = persist_slowly, lambda _: False
+    await leader.add_member("bob")
+    await until(lambda: before_reset and COMMANDS == cluster.machines["bob"].commands)
+    assert [[]] == before_reset
+
+
 async def test_a_failed_sync_stops_the_server_and_keeps_the_log(nursery, tmp_path):
     """A second sync could report success for data that the system has dropped."""
     cluster = await start_cluster(nursery, tmp_path, FileJournal, names=("ann",))
