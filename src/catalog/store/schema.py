@@ -98,7 +98,7 @@ def _check_command(kind: Any) -> None:
         raise ConfigError(
             f"{kind!r} is not a command: derive it from catalog.Command, and add @attrs.frozen"
         )
-    if kind.apply is Command.apply:
+    if not any("apply" in vars(base) for base in kind.__mro__ if base is not Command):
         raise ConfigError(f"the command {kind.__name__} needs a method `apply(self, db)`")
     if tag_of(kind) in COMPOUNDS:
         raise ConfigError(f"every registry has a command {kind.__name__}: rename yours")

@@ -379,12 +379,13 @@ def _touched_statuses(old: Any, new: Any) -> Iterator[Status]:
     before, after = own_checks(old), own_checks(new)
     if not (before or after):
         return
-    if (
-        old
-        and new
-        and (old.node is not new.node or (type(old) is Instance and old.service != new.service))
-    ):
+    if old and new and _is_redefined(old, new):
         yield from (state.status for state in after)
     if before is not after:
         kept = set(map(id, before)) & set(map(id, after))
         yield from (state.status for state in (*before, *after) if id(state) not in kept)
+
+
+def _is_redefined(old: Any, new: Any) -> bool:
+    """Return true if the node or the service of a row has changed, and not only a check."""
+    return old.node is not new.node or (type(old) is Instance and old.service is not new.service)
