@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
+import shutil
 import socket
 import subprocess
 import sys
@@ -24,6 +26,7 @@ from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers
 from catalog.cluster.requests import ChangeKeyring
 from catalog.config.autopilot import AutopilotConfig
+from quorum import backup, inspect
 from quorum.batteries import Counter
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
@@ -85,6 +88,33 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert 3 == len((await operator.ask(Health())).servers)
         assert 4 == len(await operator.members())
         assert "running" == (await operator.info())["state"]
+
+
+async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
+    """A client from before is told once, and goes on with the new cluster."""
+    address, file = free_address(), tmp_path / "counter.backup"
+
+    def serve(directory):
+        config = AgentConfig("a", bind=address, bootstrap_expect=1, data_dir=directory, **FAST)
+        return catalog.open_replica(config, Counter())
+
+    async with quorum.connect([address], timeout=40) as client:
+        async with serve(tmp_path / "old"):
+            await client.do(Counter.add, 42)
+            await client.backup(file)
+            await client.do(Counter.add, 1)
+        async with serve(tmp_path / "new"):
+            pass
+        raft = tmp_path / "new" / "raft"
+        inspect.main([str(raft)])
+        (cluster,) = re.findall(r"of cluster '(.*?)'", capsys.readouterr().out)
+        shutil.rmtree(raft)
+        line = ["restore", str(file), str(raft), "--name", "a", "--cluster", cluster]
+        assert 0 == await trio.to_thread.run_sync(backup.main, line)
+        async with serve(tmp_path / "new"):
+            with pytest.raises(quorum.ClusterRecovered):
+                await client.read(Counter.get)
+            assert 42 == await client.read(Counter.get)
 
 
 async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path):

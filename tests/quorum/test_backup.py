@@ -158,6 +158,50 @@ async def test_a_client_with_a_long_lease_notices_a_restore_in_time(tmp_path, mo
             assert ended.is_set()
 
 
+async def test_the_release_of_a_lock_does_not_hide_a_restore_from_its_client(tmp_path):
+    """It is the first call that reaches the new cluster."""
+    (port,), file = free_ports(1), tmp_path / "backup"
+    may_end = trio.Event()
+
+    async def work(client, task_status):
+        with pytest.raises(quorum.ClusterRecovered):  # noqa: PT012 - the block of a lock
+            async with hold(client):
+                task_status.started()
+                await may_end.wait()
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client, trio.open_nursery() as nursery:
+        async with serve(MemoryStorage(members=ALONE), port, Lock):
+            await client.backup(file)
+            await nursery.start(work, client)
+        async with serve(await restored(file), port, Lock):
+            may_end.set()
+            while nursery.child_tasks:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+
+
+@define
+class AppWithLock(App):
+    lock: Lock = field(factory=Lock)
+
+    @quorum.migration(2)
+    def add_lock(self) -> None:
+        """Declare the version that has the new part."""
+
+
+async def test_a_release_with_a_new_part_restores_an_older_backup(tmp_path):
+    """The new part learns of the restore too, because a later upgrade may have been lost."""
+    file = tmp_path / "backup"
+    async with serve(MemoryStorage(members=ALONE), 0) as app:
+        await parts(app)[1].do(Value.put, "saved")
+        await app.server.backup(file)
+    async with serve(await restored(file), 0, AppWithLock) as app:
+        await parts(app)[0].do(Leases.put, "new", "")
+        await app.server.take_snapshot()
+        await app.server.upgrade(2)
+        assert "saved" == await parts(app)[1].read(Value.get)
+        assert await app.read(lambda it: it.lock.recovered_at is not None)
+
+
 def test_a_recovery_revokes_the_tokens_in_the_backup():
     """Their holders may have lost the lock since."""
     locks = Locks()

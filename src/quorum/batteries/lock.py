@@ -236,8 +236,13 @@ class _LockReference:
 
     async def release(self, token: int) -> None:
         """Release the lock if a majority answers soon; otherwise its lease will expire."""
-        with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(QuorumError):
-            await self._give_back(self._lock, (token, 0.0))
+        try:
+            with trio.move_on_after(RELEASE_SECONDS, shield=True):
+                await self._give_back(self._lock, (token, 0.0))
+        except ClusterRecovered:
+            raise  # a client is told only once
+        except QuorumError:
+            pass
 
     async def _try(self, lock: Any) -> tuple[int, float]:
         token, left = await lock.do(self._kind.acquire, *self._names, self._holder, self.lease)
@@ -271,7 +276,8 @@ async def hold(
     Raises:
         LeaseLost: the lease could not be renewed in time. The block was cancelled.
             Also raised before the block if the lease is too short for the cluster's round trips.
-        ClusterRecovered: a client has found its cluster recovered. The block was cancelled.
+        ClusterRecovered: a client has found its cluster recovered. The block was cancelled, unless
+            it had ended.
         ValueError: the lease is not above 0.
         Stopped: the local server has stopped. The block was cancelled.
 

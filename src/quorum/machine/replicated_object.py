@@ -195,10 +195,18 @@ class Replicated(Generic[S]):
                 method(part_of(self.state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of its parts."""
+        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of its parts.
+
+        That may change a part which the release of the backup did not have. The new cluster then
+        records a schema of its own, as after a bootstrap.
+        """
         for path in self.paths:
             if method := getattr(part_of(self.state, path), "_after_recovery", None):
                 method(Moment(index, stamp / 1000, self.in_force))
+        try:
+            self._snapshots.encode(self.state, self.schema, strict=True)
+        except Untranslatable:
+            self.schema = None
 
     def apply(self, entries: Entries) -> Sequence[bytes | Failed | WithoutResult]:
         """Call the methods; return their results as bytes."""

@@ -26,7 +26,7 @@ from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, Sna
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
-from quorum.machine.state_machine import Comparable, Failed, SnapshotData, is_large
+from quorum.machine.state_machine import Comparable, SnapshotData, is_large
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
@@ -99,8 +99,6 @@ class DigestTaker:
         for result in results:
             if type(result) is bytes:
                 self._results += crc32(result)
-            elif isinstance(result, Failed):  # its text may change with a release
-                self._results += 1
 
     def restored(self, mark: SnapshotMark) -> None:
         """Note a snapshot that the machine has restored."""
