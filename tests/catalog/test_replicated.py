@@ -53,9 +53,9 @@ class Servers:
     scopes: dict[str, trio.CancelScope] = field(factory=dict)
     replicas: dict[str, quorum.Replica[Counter]] = field(factory=dict)
 
-    def start(self, name: str, **settings: Any) -> None:
+    def start(self, name: str, address: str = "", **settings: Any) -> None:
         """Start a server in the background."""
-        self.addresses[name], self.scopes[name] = free_address(), trio.CancelScope()
+        self.addresses[name], self.scopes[name] = address or free_address(), trio.CancelScope()
         seeds = list(self.addresses.values())
         config = AgentConfig(name, bind=self.addresses[name], join=seeds, **FAST, **settings)
         self.nursery.start_soon(self._run, config)
@@ -88,6 +88,26 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert 3 == len((await operator.ask(Health())).servers)
         assert 4 == len(await operator.members())
         assert "running" == (await operator.info())["state"]
+
+
+async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, caplog):
+    """The log also names the command for the recovery. The empty servers start no cluster."""
+    servers = Servers(nursery)
+    for name in "abc":
+        servers.start(name, bootstrap_expect=3)
+    async with quorum.connect([servers.addresses["c"]], timeout=40) as client:
+        await client.do(Counter.add, 1)
+    for name in "ab":
+        servers.scopes[name].cancel()
+    await trio.sleep(0.5)
+    for name in "ab":
+        servers.start(name, bootstrap_expect=3, address=servers.addresses[name])
+
+    async def is_reported() -> bool:
+        return "c reports that a majority has lost its data" in caplog.text
+
+    await eventually(is_reported)
+    assert "python -m quorum.recover" in caplog.text
 
 
 async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):

@@ -46,6 +46,7 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.rpc.request import Consistency, answers
 from quorum import Members
+from quorum.core.readiness import describe_loss
 
 log = logging.getLogger("catalog")
 
@@ -78,6 +79,7 @@ class Autopilot:
         """Apply the rules until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_leaders)
+            nursery.start_soon(self._report_loss)
             await repeat_while_leading(
                 self._server, self._converge, wait_change=self._agents.wait_change
             )
@@ -90,6 +92,15 @@ class Autopilot:
                 seen = await self._server.wait_role_change(seen)
                 if had_leader and seen.leader is None:
                     self._leader_lost = trio.current_time()
+
+    async def _report_loss(self) -> None:
+        """Log the loss of a majority. Raft cannot see it: empty servers wait to be admitted."""
+        reported = ""
+        while True:
+            await self._agents.wait_change()
+            if (loss := self._describe_loss()) and loss != reported:
+                log.error("%s reports that %s", self._server.id, loss)
+            reported = loss
 
     # Requests.
 
@@ -246,12 +257,24 @@ class Autopilot:
             since = f" since this one started {now - self._begun:.0f} s ago"
         else:
             since = f" for {now - self._leader_lost:.0f} s"
-        voters = self._members.voters
+        voters, loss = self._members.voters, self._describe_loss()
         missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
         return (
             f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "
             f"{', '.join(missing) or 'all of them respond, so they should elect one soon'}"
+            f"{loss and '; '}{loss}"
         )
+
+    def _describe_loss(self) -> str:
+        """Return the diagnosis and the remedy if most voters are back with empty disks, or ""."""
+        members, digest = self._members, self._bootstrap.digest
+        empty = tuple(
+            name
+            for name in members.voters
+            if self._is_alive(name) and self._servers[name].metadata.digest != digest
+        )
+        is_lost = members.cluster_id and 2 * len(empty) >= len(members.voters)
+        return describe_loss(empty) if is_lost else ""
 
     def _absence(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""
