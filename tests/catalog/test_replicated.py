@@ -9,7 +9,7 @@ import shutil
 import socket
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -88,6 +88,23 @@ async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eve
         assert 3 == len((await operator.ask(Health())).servers)
         assert 4 == len(await operator.members())
         assert "running" == (await operator.info())["state"]
+
+
+async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventually):
+    """They do not take part in Raft yet, so its search for a living cluster must not ask them."""
+    servers = Servers(nursery)
+    servers.start("b")
+
+    async def is_waiting() -> bool:
+        with suppress(catalog.CatalogError):
+            async with catalog.connect(servers.addresses["b"]) as operator:
+                return "waits for a cluster" in (await operator.info())["state"]
+        return False
+
+    await eventually(is_waiting)
+    servers.start("a", bootstrap_expect=1)
+    async with quorum.connect([servers.addresses["a"]], timeout=20) as client:
+        assert 1 == await client.do(Counter.add, 1)
 
 
 async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, caplog):

@@ -120,7 +120,11 @@ class BootstrapTask:
 
 
 async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, links: Link) -> None:
-    """Tell the Raft links of server `name` the others' addresses, and save them for a restart."""
+    """Tell the Raft links of server `name` the others' addresses, and save them for a restart.
+
+    A server that does not take part in Raft yet answers no connection. The links do not get its
+    address, because they would wait for it before a bootstrap (see `quorum.net.link.FindsCluster`).
+    """
     while True:
         others = {
             other: format_address(address)
@@ -128,7 +132,8 @@ async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, li
             if other != name
         }
         for other, address in others.items():
-            links.learn(other, address)
+            if agents.known[other].metadata.agreed:
+                links.learn(other, address)
         seeds = tuple(sorted(others.values()))
         if seeds and seeds != home.state.seeds:
             try:
