@@ -14,7 +14,9 @@ from typing import Any, Final
 
 import attrs
 
-from quorum.machine.object_graph import field_names
+from quorum.machine.custom_types import CUSTOM_TYPES
+from quorum.machine.object_graph import SCALARS, field_names
+from quorum.machine.pydantic_models import is_model
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""
@@ -31,7 +33,9 @@ def size_of(value: object) -> int:
     while values:
         value = values.pop()
         size += VALUE_BYTES
-        if isinstance(value, str):
+        if value.__class__ in CUSTOM_TYPES:
+            values.append(CUSTOM_TYPES[value.__class__].unstructure(value))
+        elif isinstance(value, str):
             size += len(value) if value.isascii() else len(value.encode(errors="replace"))
         elif isinstance(value, bytes | bytearray):
             size += len(value)
@@ -59,11 +63,14 @@ def _filled_fields(record: object) -> dict[str, Any]:
 def _is_empty(value: object) -> bool:
     if field_names(value.__class__) is not None:
         return not _filled_fields(value)
-    return isinstance(value, (Mapping, *_COLLECTIONS)) and not value
+    return (value.__class__ in SCALARS or isinstance(value, (Mapping, *_COLLECTIONS))) and not value
 
 
 @cache
 def _defaults(kind: Any) -> dict[str, object]:
     """Return the default of each field. A factory is not called: it may depend on the machine."""
+    if is_model(kind):
+        known = {name: each.default for name, each in kind.model_fields.items()}
+        return dict.fromkeys(field_names(kind) or ()) | known
     fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
     return {each.name: each.default for each in fields}

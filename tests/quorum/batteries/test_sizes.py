@@ -5,7 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from attrs import field, frozen
+from pydantic import BaseModel
 
+from quorum import register_type
 from quorum.batteries import Leases, Queue
 from quorum.batteries.leases import HISTORY_BYTES_MAX
 from quorum.batteries.sizes import size_of
@@ -33,6 +35,7 @@ class NewJob:
 
     parts: dict[str, list[bytes]]
     owner: str = "nobody"
+    attempts: int = field(factory=int)
     tags: set[str] = field(factory=set)
     options: Options = field(factory=Options)
 
@@ -49,6 +52,27 @@ def test_the_size_includes_all_contents():
     """Text counts in UTF-8."""
     assert 2 << 20 < size_of(Job({"a": [MEGABYTE, MEGABYTE]})) < (2 << 20) + 500
     assert size_of("€" * 100) > 300
+
+
+class Upload(BaseModel):
+    """A model that allows further values."""
+
+    model_config = {"extra": "allow"}
+    data: bytes
+
+
+class Blob:
+    """A class of the application."""
+
+    def __init__(self, data: bytes) -> None:
+        self.data = data
+
+
+def test_the_size_includes_models_and_registered_types():
+    """They are values of `Leases` like any other."""
+    register_type(Blob, bytes, lambda blob: blob.data, Blob)
+    upload = Upload.model_validate({"data": MEGABYTE, "more": MEGABYTE})
+    assert 3 << 20 < size_of([upload, Blob(MEGABYTE)]) < 4 << 20
 
 
 def test_the_history_of_leases_is_bounded_in_bytes():
