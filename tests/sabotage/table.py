@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.sabotage import (
     access,
+    api,
     batteries,
     confirmation,
     elections,
@@ -37,6 +38,7 @@ CHAPTERS = (
     batteries,
     access,
     kernel,
+    api,
 )
 
 ROWS: dict[str, Row] = {

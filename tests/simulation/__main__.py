@@ -1,11 +1,11 @@
-"""Run a simulator of the project: `python -m tests.simulation raft|gossip|registry [OPTION...]`."""
+"""Run a simulator of the project: `python -m tests.simulation raft|api|gossip|registry ...`."""
 
 from __future__ import annotations
 
 import sys
 from importlib import import_module
 
-SIMULATORS = ("raft", "gossip", "registry")
+SIMULATORS = ("raft", "api", "gossip", "registry")
 
 
 def main(arguments: list[str]) -> int:

@@ -130,6 +130,10 @@ class Replicated(Generic[S]):
         except Untranslatable as error:
             raise self._not_upgraded(f"{error} for {command}", "changed") from None
 
+    def encode_schema(self) -> bytes:
+        """Encode an entry that records this release's schema, and calls no command."""
+        return cbor2.dumps(["", {}, encode_schemas(self.schemas)])
+
     def look(self, question: Callable[[S], R]) -> R:
         """Call a function that reads the object."""
         return question(self.state)
@@ -286,6 +290,8 @@ class Replicated(Generic[S]):
             return Failed(
                 "this is not an encoded method call, nothing was applied: use `Replica.do`"
             )
+        if carried and not name:  # see `encode_schema`
+            return b""
         known = self._commands.get(name)
         if known is None:
             raise MachineTooOld(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+import trio
 from attrs import define, field
 
 from quorum.core.effects import Send
@@ -39,6 +40,9 @@ class Peer:
     """Attempts left to find out whether the peer's process has stopped."""
     logged_error: str = ""
     """The last logged reason why this peer is unreachable."""
+    receipt_wait: trio.CancelScope | None = None
+    """The wait for the receipt of the newest snapshot. It ends when a connection falls silent,
+    because a peer that has lost power closes nothing, and would wait minutes for the next one."""
     waiting: deque[bytes] = field(factory=deque)
     """Frames to be sent when there is a connection."""
     _waiting_bytes: int = 0

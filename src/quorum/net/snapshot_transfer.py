@@ -107,10 +107,12 @@ async def send(
     snapshot: StoredSnapshot,
     *,
     rate: float | None = None,
+    receipt_wait: trio.CancelScope | None = None,
 ) -> None:
     """Send what the receiver does not have, and wait for the receipt; raise if it does not come.
 
-    `rate` is in bytes per second, at least `RATE_MIN`; None: as fast as it goes.
+    `rate` is in bytes per second, at least `RATE_MIN`; None: as fast as it goes. Cancelling
+    `receipt_wait` ends the wait for the receipt, but not the sending.
     """
     total = snapshot.size
     await stream.send_all(frame(encode(message)))
@@ -125,8 +127,11 @@ async def send(
         if rate is not None:
             due = max(due, trio.current_time() - 1) + len(piece) / rate
             await trio.sleep_until(due)
-    with _fail_after(SAVE_MAX, "no receipt came"):
+    bodies: list[bytes] = []
+    with _fail_after(SAVE_MAX, "no receipt came"), receipt_wait or trio.CancelScope():
         bodies = await read_bodies(stream, reader)
+    if not bodies:
+        raise ProtocolError("the receiver fell silent before it sent a receipt")
     receipt = decode_chunk(bodies[0])
     if (receipt.offset, receipt.total, receipt.data) != (total, total, b""):
         raise ProtocolError("the receipt is not for this snapshot")

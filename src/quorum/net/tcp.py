@@ -226,7 +226,9 @@ class TcpLinks:
         peer = self._peers.get(to) or Peer(to)
         stream, _, reader = await self._connect(peer, Purpose.SNAPSHOT)
         try:
-            await transfer.send(stream, reader, message, snapshot, rate=self._snapshot_rate)
+            rate, wait = self._snapshot_rate, trio.CancelScope()
+            peer.receipt_wait = wait
+            await transfer.send(stream, reader, message, snapshot, rate=rate, receipt_wait=wait)
         except trio.BrokenResourceError as error:
             raise ConnectionError("the connection broke") from error
         finally:
@@ -390,6 +392,8 @@ class TcpLinks:
                 while bodies := await connection.receive():
                     receiver.received(sender.decode(bodies))
             if connection.scope.cancelled_caught:
+                if peer.receipt_wait is not None:
+                    peer.receipt_wait.cancel()
                 seconds = CHECK_SECONDS * SILENT_CHECKS_MAX
                 raise ConnectionError(f"no data has come for {seconds:g} s")
         finally:

@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final
 
+import trio
+
+from quorum.errors import QuorumError
 from quorum.machine.commands import Command, NotUpgraded, Path
 from quorum.machine.replicated_object import Replicated
+from quorum.trio.server import Server
+
+SCHEMA_SECONDS: Final = 0.5
+"""The time for which a leader leaves it to the first command to record the schema."""
 
 
 async def encode_call(
@@ -26,3 +34,18 @@ async def encode_call(
         pass
     await read_barrier()
     return machine.encode_call(*call)
+
+
+async def record_schema(server: Server, machine: Replicated[Any]) -> None:
+    """As the leader, record the schema of each version even if no command comes; until cancelled.
+
+    Otherwise the first command might come from the next release, whose new values would then be
+    accepted before the upgrade.
+    """
+    while True:
+        await trio.sleep(SCHEMA_SECONDS)
+        if machine.schema is None and server.is_leader:
+            with suppress(QuorumError, ValueError):  # ValueError: it is too large for a command
+                await server.read_barrier()
+                if machine.schema is None:
+                    await server.propose(machine.encode_schema())

@@ -175,8 +175,8 @@ class Loop:
         """Run a part; when it fails, the server stops."""
         try:
             await part()
-        except Exception as error:  # noqa: BLE001 - raised again by open_server
-            self._fail(error)
+        except* Exception as errors:  # noqa: BLE001 - raised again by open_server
+            self._fail(errors)  # the group may also have had a cancellation
 
     def _fail(self, error: Exception) -> None:
         if self.failure is None:

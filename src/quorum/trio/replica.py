@@ -29,7 +29,7 @@ from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
 from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
-from quorum.trio.calls import encode_call
+from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
 from quorum.trio.futures import differs
 from quorum.trio.remote.service import accept_clients
@@ -338,6 +338,7 @@ async def open_replica(
         open_claims(timeout) as claims,
     ):
         session = LocalClient(server, machine, random or Random(), claims)
+        nursery.start_soon(record_schema, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
         if isinstance(links, TcpLinks):

@@ -296,6 +296,7 @@ class LazySession:
 
     async def propose(self, command: bytes, *, patient: bool = False, waited: float = 0.0) -> Any:
         """See `Session.propose`. `SessionExpired` is raised only if the command is in doubt."""
+        began = trio.current_time() - waited
         while True:
             if self._session.is_stale:
                 self._session = self._make()
@@ -304,7 +305,7 @@ class LazySession:
             except SessionExpired as expired:
                 if not expired.never_happened:
                     raise
-                waited = 0.0
+                waited = trio.current_time() - began
 
     async def close(self) -> None:
         """See `Session.close`."""

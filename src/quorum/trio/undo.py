@@ -139,6 +139,7 @@ class Claim(Generic[T]):
             if self._result is not None:
                 await self._undo(self._result.unwrap())
         except Exception as error:  # noqa: BLE001 - there is no caller any more
-            text = "the request of a cancelled caller may not have been undone: %(error)s"
-            log_event(WARNING, "not_undone", text, error=str(error))
+            if isinstance(self._result, Value) or not getattr(error, "never_happened", False):
+                text = "the request of a cancelled caller may not have been undone: %(error)s"
+                log_event(WARNING, "not_undone", text, error=str(error))
         self._undone.set()

@@ -7,6 +7,8 @@ import copy
 import threading
 import time
 from contextlib import AsyncExitStack, ExitStack, suppress
+from functools import partial
+from typing import Any
 
 import pytest
 import trio
@@ -113,6 +115,7 @@ def test_a_wait_for_an_item_in_asyncio_loses_nothing():
     """The item may be on its way between the two threads when the task is cancelled."""
 
     async def main():
+        queue: Any  # `wait_item` is annotated for trio
         async with aio.open_replica("ann", Queue[int](), **alone()) as queue:
             taken = []
             for number in range(40):
@@ -178,7 +181,7 @@ def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
                 has_begun = asyncio.Event()
                 tasks.append(asyncio.create_task(work(locks[name], has_begun)))
                 await has_begun.wait()
-                await locks[name].server.look(lambda name=name: network.isolate(name))
+                await locks[name].server.look(partial(network.isolate, name))
             await asyncio.wait(tasks)
 
     asyncio.run(main())

@@ -410,3 +410,13 @@ async def test_no_error_denies_an_attempt_that_is_in_doubt(autojump_clock, refus
         await retry(attempt, random=Random(1), timeout=5)
     assert not raised.value.never_happened
     assert "nothing was" not in str(raised.value)
+
+
+async def test_an_idle_cluster_records_its_schema(nursery, autojump_clock):
+    """So the first command may come from the newer release, and still brings nothing new."""
+    cluster = Cluster(nursery)
+    await (await cluster.start(Old, *NAMES)).server.wait_leader()
+    await trio.sleep(2)
+    ann = await cluster.start(New, "ann")
+    with pytest.raises(ValueError, match="nothing was written"):
+        await ann.do(New.add, NewJob("first", priority=1))

@@ -33,6 +33,7 @@ from quorum import (
     open_session,
 )
 from quorum.machine.session_requests import Request, command_request, parse
+from quorum.trio.session import LazySession
 
 NAMES = ("ann", "bob", "cem")
 
@@ -547,3 +548,17 @@ async def test_the_wait_for_the_window_counts_towards_the_timeout(autojump_clock
             async with trio.open_nursery() as callers:
                 for _ in range(5 * cluster.limits["window_max"]):
                     callers.start_soon(fail)
+
+
+async def test_the_timeout_covers_the_replacement_of_an_expired_session(autojump_clock):
+    """The time with the old session counts, too. The simulation of the API has found this."""
+    answers = [(1, 60_000, 8), SessionExpired("it has ended"), (2, 60_000, 8), b"late"]
+
+    async def propose(_request):
+        await trio.sleep(0 if len(answers) == 4 else 4)
+        if isinstance(answer := answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    with pytest.raises(Unavailable):
+        await LazySession(propose, Random(0), timeout=10).propose(b"command")

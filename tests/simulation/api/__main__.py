@@ -1,0 +1,65 @@
+"""`python -m tests.simulation api` checks the public API of `quorum` under faults and runbooks."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import logging
+import sys
+from collections import Counter
+from collections.abc import Sequence
+from time import process_time
+from traceback import format_exception
+
+import trio
+
+from tests.simulation.api.network import HERE
+from tests.simulation.api.run import run
+
+PROGRESS_SEEDS = 100
+"""The number of seeds between two lines of progress."""
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; the exit code is 1 after a violation."""
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation api", description=__doc__)
+    parser.add_argument("--seeds", type=int, default=20, help="how many runs")
+    parser.add_argument("--first", type=int, default=0, help="the first seed")
+    parser.add_argument("--trace", action="store_true", help="print the events and logs of a run")
+    options = parser.parse_args(arguments)
+    if options.trace:
+        handler = logging.StreamHandler(sys.stdout)
+        handler.addFilter(_add_place)
+        layout = "%(seconds)8.3f %(machine)-8s %(message)s"
+        logging.basicConfig(level=logging.INFO, format=layout, handlers=[handler])
+    else:
+        logging.disable(logging.CRITICAL)
+    gc.freeze()  # or each collection looks at all imported modules
+    counts: Counter[str] = Counter()
+    violations, seconds, began = 0, 0.0, process_time()
+    for done, seed in enumerate(range(options.first, options.first + options.seeds), 1):
+        report = run(seed)
+        counts += report.counts
+        seconds += report.seconds
+        if report.violation is not None:
+            violations += 1
+            _print(*format_exception(report.violation) if options.trace else ())
+            _print(f"seed {seed} ({report.procedure}): {report.violation}")
+        if done % PROGRESS_SEEDS == 0 or done == options.seeds:
+            _print(
+                f"{done:,} of {options.seeds:,} seeds, {seconds:,.0f} s of virtual time in "
+                f"{process_time() - began:,.0f} s of CPU time, {violations} violations"
+            )
+    _print(*(f"  {count:>9,}  {name}" for name, count in sorted(counts.items())))
+    return 1 if violations else 0
+
+
+def _add_place(record: logging.LogRecord) -> bool:
+    """Add the virtual time and the machine to a line of the log."""
+    record.seconds, record.machine = trio.current_time(), HERE.get("world")
+    return True
+
+
+def _print(*lines: str) -> None:
+    sys.stdout.writelines(f"{line.rstrip()}\n" for line in lines)
+    sys.stdout.flush()

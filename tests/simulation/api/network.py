@@ -1,0 +1,172 @@
+"""TCP in virtual time. Data arrives in order and late; a cut link holds it back until it heals."""
+
+from __future__ import annotations
+
+from collections import deque
+from contextvars import ContextVar
+from heapq import heappop, heappush
+from itertools import count
+from math import inf
+from random import Random
+
+import trio
+
+from quorum.net.connection import MAGIC
+
+HERE: ContextVar[str] = ContextVar("host")
+"""The name of the machine on which the current task runs."""
+
+TICK = 1 / 128
+"""Delays are multiples of this many seconds, so that one turn of the loop serves many arrivals."""
+
+
+class Stream(trio.abc.Stream):
+    """One end of a connection, with the few methods of a socket that `quorum.net` calls."""
+
+    other: Stream
+
+    def __init__(self, network: Network, host: str) -> None:
+        self.network, self.host = network, host
+        self.socket = self
+        self.on_the_way: deque[tuple[int, bytes]] = deque()
+        """Data for this end, with the tick of its arrival. No bytes stand for the stream's end."""
+        self.is_closed = self._has_ended = False
+        self._received = b""
+        self._reader = trio.lowlevel.ParkingLot()
+
+    def setsockopt(self, *_: object) -> None:
+        """Ignore an option."""
+
+    async def recv(self, size: int, _peek: int) -> bytes:
+        """Return the first bytes without taking them.
+
+        `quorum.net` reads the magic of a server only from real sockets, so it is dropped here.
+        """
+        await self._wait()
+        first, self._received = self._received[:size], self._received.removeprefix(MAGIC)
+        return first
+
+    async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """See `trio.abc.ReceiveStream`."""
+        await self._wait()
+        data = self._received[:max_bytes]
+        self._received = self._received[len(data) :]
+        return data
+
+    async def send_all(self, data: bytes | bytearray | memoryview) -> None:
+        """See `trio.abc.SendStream`. The buffers are never full."""
+        if data and not self.is_closed:
+            self.network.carry(self.other, bytes(data))
+
+    async def wait_send_all_might_not_block(self) -> None:
+        """See `trio.abc.SendStream`."""
+
+    async def aclose(self) -> None:
+        """See `trio.abc.AsyncResource`."""
+        self.close()
+
+    def close(self, *, silently: bool = False) -> None:
+        """Close this end. If `silently`, the other end does not learn of it."""
+        if not self.is_closed and not silently:
+            self.network.carry(self.other, b"")
+        self.is_closed = True
+        self.network.streams.pop(self, None)
+        self.arrive(b"")
+
+    def arrive(self, data: bytes) -> None:
+        """Pass data to the reader."""
+        self._has_ended |= not data
+        if not self._has_ended:
+            self._received += data
+        self._reader.unpark_all()
+
+    async def _wait(self) -> None:
+        while not self._received and not self._has_ended:
+            await self._reader.park()
+
+
+class Listener(trio.abc.Listener[Stream]):
+    """The port of one server."""
+
+    def __init__(self) -> None:
+        self.incoming, self._accepted = trio.open_memory_channel[Stream](inf)
+
+    async def accept(self) -> Stream:
+        """See `trio.abc.Listener`."""
+        return await self._accepted.receive()
+
+    async def aclose(self) -> None:
+        """See `trio.abc.AsyncResource`."""
+
+
+class Network:
+    """The links between all machines. `run` must be running."""
+
+    def __init__(self, random: Random) -> None:
+        self.ticks = random.choice((1, 2, 6))
+        """The delay of each message."""
+        self.listeners: dict[str, Listener] = {}
+        self.streams: dict[Stream, None] = {}
+        """All open ends."""
+        self._random = random
+        self._cuts: list[tuple[str, str]] = []
+        self._arrivals: list[tuple[int, int, Stream]] = []
+        self._numbers = count()
+        self._alarm = trio.CancelScope()
+
+    def cut(self, links: list[tuple[str, str]]) -> None:
+        """Let nothing pass from the first machine of each pair to the second."""
+        self._cuts += links
+
+    def heal(self, links: list[tuple[str, str]]) -> None:
+        """Undo one `cut`."""
+        for link in links:
+            self._cuts.remove(link)
+        for stream in self.streams:
+            self._deliver(stream)
+
+    def disconnect(self, host: str, *, silently: bool = False) -> None:
+        """Close all connections of a machine."""
+        for stream in [each for each in self.streams if each.host == host]:
+            stream.close(silently=silently)
+
+    async def dial(self, host: str, _port: int) -> Stream:
+        """Stand in for `trio.open_tcp_stream`."""
+        here = HERE.get()
+        await trio.sleep(2 * self.ticks * TICK)
+        while (here, host) in self._cuts or (host, here) in self._cuts:  # noqa: ASYNC110 - SYN again
+            await trio.sleep(1.0)
+        if host not in self.listeners:
+            raise OSError("no connection") from ExceptionGroup("", [ConnectionRefusedError()])
+        ours, theirs = Stream(self, here), Stream(self, host)
+        ours.other, theirs.other = theirs, ours
+        self.streams |= {ours: None, theirs: None}
+        self.listeners[host].incoming.send_nowait(theirs)
+        return ours
+
+    def carry(self, to: Stream, data: bytes) -> None:
+        """Send data to one end of a connection. A few messages are ten times as slow."""
+        due = _tick() + self.ticks * (10 if self._random.random() < 0.01 else 1)
+        to.on_the_way.append((due, data))
+        heappush(self._arrivals, (due, next(self._numbers), to))
+        if due * TICK < self._alarm.deadline:
+            self._alarm.deadline = due * TICK
+
+    async def run(self) -> None:
+        """Deliver data when it is due, until cancelled."""
+        arrivals = self._arrivals
+        while True:
+            deadline = arrivals[0][0] * TICK if arrivals else inf
+            with trio.CancelScope(deadline=deadline) as self._alarm:
+                await trio.sleep_forever()
+            while arrivals and arrivals[0][0] <= _tick():
+                self._deliver(heappop(arrivals)[2])
+
+    def _deliver(self, to: Stream) -> None:
+        if (to.other.host, to.host) not in self._cuts:
+            while to.on_the_way and to.on_the_way[0][0] <= _tick():
+                to.arrive(to.on_the_way.popleft()[1])
+
+
+def _tick() -> int:
+    return int(trio.current_time() / TICK + 1e-6)

@@ -1,0 +1,300 @@
+"""What operators do, as in the runbooks of `docs/operations.md`. Readiness is their only guide."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+import trio
+
+from quorum import ChangeRefused, ClusterRecovered, ProposalError, SnapshotFailed, Stopped
+from quorum.backup import restore
+from quorum.batteries import Lock
+from quorum.recover import recover
+from quorum.storage.faulty_disk import FaultyDisk
+from tests.simulation.api.application import NEW, OLD, Release
+from tests.simulation.api.checks import require
+from tests.simulation.api.hosts import ADDRESSES, NAMES, Host, Volume, members_of
+from tests.simulation.api.workload import EXPECTED, FAILURES, Caller, add_order
+from tests.simulation.api.world import CLIENTS, PATIENCE, World
+
+REFUSALS = (ProposalError, ChangeRefused, ClusterRecovered, SnapshotFailed, *FAILURES)
+"""The errors after which an operator tries again."""
+
+INDEXES_PER_CLUSTER = 1_000_000
+"""More log indexes than a run uses. The tools take the time of day in their place."""
+
+
+# Steps.
+
+
+async def repeat(what: str, attempt: Callable[[], Awaitable[Any]]) -> Any:
+    """Repeat a request until it succeeds."""
+    deadline = trio.current_time() + PATIENCE
+    while True:
+        try:
+            return await attempt()
+        except REFUSALS as error:
+            require(trio.current_time() < deadline, "Progress", f"{what} fails: {error}")
+        await trio.sleep(1.0)
+
+
+async def at_server(host: Host, call: Callable[[Any], Awaitable[Any]]) -> Any:
+    """Make a request in a server's process."""
+    if host.replica is None:
+        raise Stopped(f"{host.name} does not run")
+    with host.as_here():
+        return await call(host.replica)
+
+
+async def start(world: World, host: Host) -> None:
+    """Start a server and wait until it is ready."""
+    world.note("start", host.name)
+    host.start()
+    await wait_ready(world, host)
+
+
+async def wait_ready(world: World, host: Host) -> None:
+    """Wait until a server is ready. It must then be in the same cluster as all others that are."""
+    await world.wait_until(lambda: host.is_ready, f"{host.name} is ready")
+    ready = [each.replica for each in world.servers if each.replica and each.is_ready]
+    ids = {replica.server.statistics().members.cluster_id for replica in ready}
+    require(len(ids) == 1, "One cluster", f"{host.name} is ready beside another cluster")
+
+
+async def stop(world: World, host: Host) -> None:
+    """Stop a server for a moment at least. A leader may hand over first."""
+    if host.replica and host.replica.server.is_leader and world.random.random() < 0.5:
+        with suppress(*REFUSALS):
+            await at_server(host, lambda replica: replica.server.transfer_leadership())
+    world.note("stop", host.name)
+    await host.stop()
+    await trio.sleep(world.random.uniform(0.1, 1.0))
+
+
+async def change_members(what: str, change: Callable[[], Awaitable[Any]]) -> None:
+    """Repeat a membership change. `ValueError` says that an earlier attempt has made it."""
+    with suppress(ValueError):
+        await repeat(what, change)
+
+
+async def add(world: World, host: Host) -> None:
+    """Start a server with an empty disk, and add it to the cluster."""
+    host.wipe()
+    host.founders = None
+    host.start()
+    world.note("add", host.name)
+    async with world.connect("operator", world.servers[0]) as client:
+        await change_members("adding", lambda: client.add_member(host.name, ADDRESSES[host.name]))
+    await wait_ready(world, host)
+
+
+async def install(world: World, host: Host, release: Release) -> None:
+    """Restart a server with another release, often just after a snapshot."""
+    if world.random.random() < 0.5:
+        with suppress(*REFUSALS):
+            await at_server(host, lambda replica: replica.server.take_snapshot())
+    await stop(world, host)
+    host.release = release
+    await start(world, host)
+
+
+async def stop_all(world: World) -> list[Host]:
+    """Stop all servers, and let the last answers reach their callers; return their machines."""
+    hosts = world.servers
+    for host in hosts:
+        await host.stop()
+    for name in CLIENTS:
+        world.network.disconnect(name)
+    await trio.sleep(1.0)
+    return hosts
+
+
+def shuffled(world: World) -> list[Host]:
+    """Return the servers in a random order."""
+    return world.random.sample(world.servers, len(world.servers))
+
+
+async def found(world: World, *, grows: bool) -> None:
+    """Bootstrap three servers, or one that the others are added to. Settings never change."""
+    first, *others = hosts = [world.hosts[name] for name in NAMES[:3]]
+    if grows:
+        first.founders = members_of(first.name)
+        await start(world, first)
+        for host in others:
+            await add(world, host)
+        return
+    for host in hosts:
+        host.founders = members_of(*NAMES[:3])
+        host.start()
+    for host in hosts:
+        await wait_ready(world, host)
+
+
+# Procedures.
+
+
+async def do_nothing(_: World) -> None:
+    """Leave the cluster to its faults."""
+    await trio.sleep(10)
+
+
+async def upgrade(world: World) -> None:
+    """Install the new release server by server, switch the version, and restart one server."""
+    for host in shuffled(world):
+        await install(world, host, NEW)
+    world.orders_before_upgrade = len(world.orders.longest)
+    await repeat("upgrade", lambda: at_server(shuffled(world)[0], lambda it: it.server.upgrade(2)))
+    world.is_upgraded = True
+    await install(world, shuffled(world)[0], NEW)
+
+
+async def roll_back(world: World) -> None:
+    """Install the new release on some or all servers, then the old one again."""
+    hosts = shuffled(world)[: world.random.randint(1, 3)]
+    for release in (NEW, OLD):
+        for host in hosts:
+            await install(world, host, release)
+
+
+async def replace_disks(world: World) -> None:
+    """Give each server an empty disk, as soon as the one before is ready."""
+    for host in shuffled(world):
+        await stop(world, host)
+        host.wipe()
+        await start(world, host)
+
+
+async def wipe_founder(world: World) -> None:
+    """Restart the first server of a cluster that has grown, with an empty disk."""
+    founder = world.hosts[NAMES[0]]
+    await stop(world, founder)
+    await trio.sleep(world.random.uniform(0, 6))
+    founder.wipe()
+    await start(world, founder)
+
+
+async def replace_server(world: World) -> None:
+    """Replace a server by the spare machine, and stop it when that is ready."""
+    old, new = shuffled(world)[0], world.hosts[NAMES[3]]
+
+    def check_voters() -> bool:
+        for replica in (host.replica for host in world.servers if host is not new):
+            voters = replica.server.statistics().members.voters if replica else NAMES
+            require(len(voters) >= 3, "Fault tolerance", f"the only voters are {voters}")
+        return new.is_ready
+
+    async with world.connect("operator", old) as client:
+        address = ADDRESSES[new.name]
+        await change_members(
+            "replacing", lambda: client.replace_member(old.name, new.name, address)
+        )
+    new.start()
+    await world.wait_until(check_voters, f"{new.name} is ready")
+    await stop(world, old)
+
+
+async def restore_backup(world: World) -> None:
+    """Take a backup, and later restore it on one server. The clients keep running."""
+    await trio.sleep(world.random.uniform(1, 3))
+    archive, orders = FaultyDisk(), world.orders.longest
+    async with world.connect("operator") as client:
+        await repeat("the backup", lambda: client.backup("/backup", disk=archive))
+    await trio.sleep(world.random.uniform(1, 5))
+    first, *others = world.random.sample(await stop_all(world), 3)
+    first.wipe()
+    first.founders = None
+    world.begin_cluster(orders)
+    index = world.cluster * INDEXES_PER_CLUSTER
+    await restore("/backup", Volume(first), members_of(first.name), first_index=index, disk=archive)
+    await rebuild(world, first, others)
+
+
+async def recover_from_survivor(world: World) -> None:
+    """Make one server a new cluster, as if the others were lost for good."""
+    await trio.sleep(world.random.uniform(2, 5))
+    first, *others = world.random.sample(await stop_all(world), 3)
+    world.begin_cluster([])
+    index = world.cluster * INDEXES_PER_CLUSTER
+    await recover(Volume(first), members_of(first.name), first_index=index)
+    await rebuild(world, first, others)
+
+
+async def rebuild(world: World, first: Host, others: list[Host]) -> None:
+    """Start the first server of a new cluster and add others. The old servers may return first."""
+    await start(world, first)
+    if world.random.random() < 0.6:
+        await return_with_old_disks(world, first, others)
+    await trio.sleep(2.0)
+    await add(world, others[0])
+
+
+async def return_with_old_disks(world: World, first: Host, others: list[Host]) -> None:
+    """Let the old majority run for a while. It serves no callers, which could not know better."""
+    world.note("old servers return")
+    links = [link for host in others for link in world.links_of(host.name, CLIENTS)]
+    world.network.cut(links)
+    for host in others:
+        host.work = None
+        host.start()
+    if world.random.random() < 0.5:  # the operator has forgotten to wipe it
+        name = others[0].name
+        add_old = lambda it: it.server.add_member(name, ADDRESSES[name])
+        await change_members("adding", lambda: at_server(first, add_old))
+    await trio.sleep(6.0)
+    for host in others:
+        members = host.replica and host.replica.server.statistics().members
+        has_joined = members and set(members.everyone) != set(NAMES[:3])
+        require(not has_joined, "Old servers cannot join", f"{host.name} has the members {members}")
+        await host.stop()
+    world.network.heal(links)
+
+
+async def stall_disk(world: World) -> None:
+    """Stall one disk for long. Its server is not ready, and a client moves on to another one."""
+    host = shuffled(world)[0]
+    async with world.connect("operator", host) as client:
+        caller = Caller(world, "operator", client, OLD)
+        await repeat("an order", lambda: add_order(caller))
+        host.disk_works = trio.Event()
+        answered = False
+        for _ in range(6):
+            answered = False
+            with trio.move_on_after(2.0) as scope:
+                with suppress(*EXPECTED):
+                    await add_order(caller)
+                    answered = True
+                await trio.sleep_until(scope.deadline)
+        require(not host.is_ready, "Ready means healthy", f"{host.name} has a stalled disk")
+        require(answered, "Clients move on", f"a client stays with {host.name}")
+        host.disk_works.set()
+
+
+async def change_leader_when_idle(world: World) -> None:
+    """Take a lock, write nothing for long, change the leader, and ask how long the lease lasts."""
+    lease, random = 100.0, world.random
+
+    async def acquire() -> tuple[float, float, float]:
+        host = shuffled(world)[0]
+        await wait_ready(world, host)
+        asked = trio.current_time()
+        call = lambda it: it.part(lambda shop: shop.lock).do(Lock.acquire, "operator", lease)
+        return asked, (await at_server(host, call))[1], trio.current_time()
+
+    first_asked, _, first_answered = await acquire()
+    await trio.sleep(random.uniform(10, 20))
+    began, lost = trio.current_time(), 2 * world.config.heartbeat
+    if random.random() < 0.3:
+        lost += 5.0  # the default of `Config.stamp_interval`
+        for host in await stop_all(world):
+            host.start()
+    else:
+        leader = next(host for host in world.servers if host.replica.server.is_leader)
+        await stop(world, leader)
+        await start(world, leader)
+    _, left, answered = await repeat("the lock", acquire)
+    passed = lease - left
+    require(passed <= answered - first_asked + 0.001, "No lease ends early", f"{passed} s are over")
+    idle = began - first_answered
+    require(passed >= idle - lost, "Idle time counts", f"{passed:.1f} of {idle:.1f} s were counted")

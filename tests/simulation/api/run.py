@@ -1,0 +1,245 @@
+"""One run: a seed chooses a procedure, a workload and faults, and everything that happens."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from math import inf
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import trio
+from attrs import asdict, define, field, frozen
+
+from quorum.testing.scheduling import seeded, without_threads
+from quorum.testing.simulation.invariants import Violation
+from quorumkit.errors import first_error
+from tests.simulation.api import procedures
+from tests.simulation.api.application import NEW, OLD, Release
+from tests.simulation.api.checks import require
+from tests.simulation.api.faults import cause_faults
+from tests.simulation.api.hosts import Host
+from tests.simulation.api.procedures import at_server, repeat, wait_ready
+from tests.simulation.api.workload import (
+    EXTRAS,
+    ORDERS,
+    Action,
+    Caller,
+    read_orders,
+    take_item,
+    watch_keys,
+)
+from tests.simulation.api.world import World
+
+READINGS_MAX = 100_000
+"""Readings of the clock at one moment after which a task is said to spin."""
+
+SECONDS_MAX = 600.0
+"""The virtual time after which a run is said to hang."""
+
+
+class JumpingClock(trio.abc.Clock):
+    """Virtual time that jumps instead of sleeping. `MockClock` needs two turns for each jump."""
+
+    now = 0.0
+    _readings = 0
+
+    def start_clock(self) -> None:
+        """See `trio.abc.Clock`."""
+
+    def current_time(self) -> float:
+        """See `trio.abc.Clock`."""
+        self._readings += 1
+        if self._readings == READINGS_MAX:
+            raise Violation("Progress", f"at {self.now:.2f} s tasks run on, and no time passes")
+        return self.now
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """See `trio.abc.Clock`. The loop calls this when all tasks wait."""
+        if self.now < deadline < inf:
+            self.now, self._readings = deadline, 0
+        return 0.0
+
+
+@frozen
+class Scenario:
+    """A procedure, and the circumstances in which its promises hold."""
+
+    procedure: Callable[[World], Awaitable[None]]
+    faults: bool = True
+    callers: bool = True
+    grows: bool = False
+    """True if the cluster begins with one server."""
+    two_releases: bool = False
+
+
+SCENARIOS = (
+    Scenario(procedures.do_nothing),
+    Scenario(procedures.upgrade, two_releases=True),
+    Scenario(procedures.roll_back, two_releases=True),
+    Scenario(procedures.replace_disks),
+    Scenario(procedures.wipe_founder, grows=True),
+    Scenario(procedures.replace_server),
+    Scenario(procedures.restore_backup),
+    Scenario(procedures.recover_from_survivor),
+    Scenario(procedures.stall_disk, faults=False),
+    Scenario(procedures.change_leader_when_idle, faults=False, callers=False),
+)
+"""The seeds take turns with them, so the last digit of a seed names its procedure."""
+
+
+@define
+class Report:
+    """The outcome of one run."""
+
+    seed: int
+    procedure: str
+    violation: Violation | None = None
+    seconds: float = 0.0
+    """The virtual time that it took."""
+    counts: Counter[str] = field(factory=Counter)
+
+
+def run(seed: int) -> Report:
+    """Play the run of a seed. Any exception counts as a violation."""
+    scenario, random = SCENARIOS[seed % len(SCENARIOS)], Random(seed)
+    report, clock = Report(seed, scenario.procedure.__name__), JumpingClock()
+    try:
+        with _reproducible(seed, random):
+            trio.run(_play, scenario, random, report, clock=clock)
+    except Exception as group:  # noqa: BLE001 - reported
+        error = first_error(group)
+        if not isinstance(error, Violation):
+            error = Violation("No unexpected error", f"{error!r:.500}")
+            error.__cause__ = group
+        report.violation = error
+    report.seconds = clock.current_time()
+    return report
+
+
+@contextmanager
+def _reproducible(seed: int, random: Random) -> Iterator[None]:
+    """Remove what a seed does not determine: threads, the clients' pauses, the cost of digests."""
+    with (
+        seeded(seed),
+        without_threads(),
+        patch("quorum.trio.remote.client.Random", lambda: random),
+        patch.multiple("quorum.trio.digest_taker", thread_time=float, perf_counter=float),
+    ):
+        yield
+
+
+async def _play(scenario: Scenario, random: Random, report: Report) -> None:
+    async with trio.open_nursery() as nursery:
+        world = World(random, nursery, report.counts)
+        with patch("trio.open_tcp_stream", world.network.dial):
+            nursery.start_soon(world.network.run)
+            nursery.start_soon(_limit_time)
+            extra = random.choice(list(EXTRAS)) if scenario.callers else ""
+            world.note(f"procedure: {report.procedure}", extra)
+            if extra:
+                _employ_servers(world, extra)
+            await procedures.found(world, grows=scenario.grows)
+            if scenario.two_releases:
+                await trio.sleep(1.0)  # see "Not promised" in docs/guarantees.md
+            if extra:
+                _start_clients(world, extra, NEW if scenario.two_releases else OLD)
+            await _operate(world, scenario)
+            await _check_end(world, extra)
+            for host in world.hosts.values():
+                report.counts.update(f"server stopped: {error}" for error in host.failures)
+            nursery.cancel_scope.cancel()
+
+
+async def _limit_time() -> None:
+    await trio.sleep(SECONDS_MAX)
+    raise Violation("Progress", f"the run has not ended after {SECONDS_MAX:g} s")
+
+
+def _actions(extra: str, *, is_client: bool) -> list[Action]:
+    return [each for each in ORDERS + EXTRAS[extra] if is_client or each is not take_item]
+
+
+def _employ_servers(world: World, extra: str) -> None:
+    """Let the application make calls in the processes of two servers."""
+
+    async def work(host: Host, replica: Any) -> None:
+        caller = Caller(world, host.name, replica, host.release)
+        await caller.run(_actions(extra, is_client=False), 2 * world.pause)
+
+    for host in world.random.sample(list(world.hosts.values()), 2):
+        host.work = partial(work, host)
+
+
+def _start_clients(world: World, extra: str, second_release: Release) -> None:
+    async def work(name: str, release: Release) -> None:
+        async with world.connect(name) as client, trio.open_nursery() as nursery:
+            if extra == "leases" and name == "c1":
+                nursery.start_soon(watch_keys, world, client)
+            caller = Caller(world, name, client, release)
+            await caller.run(_actions(extra, is_client=True), world.pause)
+            await trio.sleep_forever()
+
+    world.nursery.start_soon(work, "c1", OLD)
+    world.nursery.start_soon(work, "c2", second_release)
+
+
+async def _operate(world: World, scenario: Scenario) -> None:
+    """Perform the procedure under faults, which end with it."""
+    async with trio.open_nursery() as nursery:
+        world.has_faults = scenario.faults
+        if scenario.faults:
+            nursery.start_soon(cause_faults, world)
+        await scenario.procedure(world)
+        nursery.cancel_scope.cancel()
+    world.has_faults = False
+    for host in world.hosts.values():
+        host.repair()
+
+
+async def _check_end(world: World, extra: str) -> None:
+    """Let the cluster come to rest, and check its final state."""
+    world.is_working = False
+    for host in world.servers:
+        await wait_ready(world, host)
+    await world.wait_until(lambda: not world.calls, "all calls have ended")
+    for host in world.servers:
+
+        def read(replica: Any, host: Host = host) -> Awaitable[None]:
+            return read_orders(Caller(world, host.name, replica, host.release))
+
+        await repeat("the last read", partial(at_server, host, read))
+    if extra == "queue":
+        await _eventually(world, lambda: world.items.check(_state(world)["queue"]["items"]))
+    if extra == "leases":
+        await _eventually(world, world.keys.check_watcher)
+    await _eventually(world, lambda: _check_replicas(world))
+
+
+async def _eventually(world: World, check: Callable[[], None]) -> None:
+    """Repeat a check while messages may be on their way."""
+    for _ in range(20):
+        try:
+            return check()
+        except Violation:
+            await trio.sleep(world.config.heartbeat)
+    return check()
+
+
+def _state(world: World, number: int = 0) -> dict[str, Any]:
+    replica = world.servers[number].replica
+    assert replica is not None, "all servers have answered a read since the last fault"
+    return asdict(replica.peek(lambda shop: shop))
+
+
+def _check_replicas(world: World) -> None:
+    first, *others = [_state(world, number) for number in range(len(world.servers))]
+    for other in others:
+        require(other == first, "Equal replicas", f"{other} differs from {first}")
+    if world.orders_before_upgrade is not None:
+        runs = first["migrations"]
+        is_right = len(runs) == 1 and runs[0] >= world.orders_before_upgrade
+        require(is_right, "A migration runs once", f"it has run on {runs} orders")

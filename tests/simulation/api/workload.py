@@ -1,0 +1,194 @@
+"""What the callers do: the same with a replica in a server's process as with a client."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+import trio
+from attrs import frozen
+
+from quorum import (
+    Client,
+    ClusterRecovered,
+    MachineFailed,
+    SessionExpired,
+    Stopped,
+    StorageError,
+    Unavailable,
+)
+from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Queue, hold, wait_item
+from tests.simulation.api.application import NEW, Release
+from tests.simulation.api.checks import require
+from tests.simulation.api.faults import isolate_holder
+from tests.simulation.api.hosts import TIMEOUT
+from tests.simulation.api.network import TICK
+from tests.simulation.api.world import World
+
+FAILURES = (Stopped, StorageError, MachineFailed)
+"""The errors of calls in the process of a server that fails. `Host` checks that it had a reason."""
+
+EXPECTED = (Unavailable, SessionExpired, ClusterRecovered, LeaseLost, *FAILURES)
+"""The errors that callers must expect under faults."""
+
+STAMP_SECONDS = 0.001
+"""The resolution of cluster time."""
+
+
+@frozen
+class Caller:
+    """One task of the application."""
+
+    world: World
+    name: str
+    shop: Any
+    """A `Replica` or a `Client`."""
+    release: Release
+
+    async def run(self, actions: Sequence[Action], pause: float) -> None:
+        """Perform random actions until the work ends."""
+        world = self.world
+        while True:
+            await trio.sleep(world.random.uniform(0, 2 * pause))
+            if not world.is_working:
+                return
+            action = world.random.choice(actions)
+            world.calls += 1
+            try:
+                await action(self)
+                world.note(f"call: {action.__name__}")
+            except EXPECTED as error:
+                is_passed_on = isinstance(self.shop, Client) and isinstance(error, FAILURES)
+                require(not is_passed_on, "Clients move on", f"{self.name} got {error!r}")
+                world.note(f"error: {type(error).__name__}", f"{action.__name__}: {error}")
+            finally:
+                world.calls -= 1
+
+    async def timed(self, call: Awaitable[Any]) -> Any:
+        """Await a call that must end at its timeout."""
+        with trio.move_on_after(TIMEOUT + 0.5):
+            return await call
+        return require(False, "Every call ends at its timeout", f"a call of {self.name} goes on")
+
+
+Action = Callable[[Caller], Awaitable[None]]
+
+
+async def add_order(caller: Caller) -> None:
+    """Append an order. The new release sometimes tries what only version 2 has."""
+    world, release = caller.world, caller.release
+    number, orders, is_upgraded = next(world.numbers), world.orders, world.is_upgraded
+    arguments, known = [release.order(number)], orders.longest
+    uses_new = release is NEW and world.random.random() < 0.3
+    if uses_new:
+        arguments = world.random.choice(([release.order(number, 1)], [*arguments, 1]))
+    try:
+        numbers = await caller.timed(caller.shop.do(release.shop.add, *arguments))
+    except (Unavailable, SessionExpired) as error:
+        if error.never_happened:
+            orders.refused.add(number)
+        raise
+    except (TypeError, ValueError) as error:
+        require(uses_new and not is_upgraded, "Releases work together", f"{caller.name}: {error}")
+        if "nothing was written" in str(error):
+            orders.refused.add(number)
+        return
+    is_allowed = not uses_new or world.orders_before_upgrade is not None
+    require(is_allowed, "Nothing new before the upgrade", f"{arguments} was accepted")
+    require(numbers[-1] == number, "Exactly once", f"order {number} got the result {numbers}")
+    world.orders.saw(numbers, known=known if world.orders is orders else ())
+
+
+async def read_orders(caller: Caller) -> None:
+    """Read the list of orders."""
+    world = caller.world
+    orders, known = world.orders, world.orders.longest
+    numbers = await caller.timed(caller.shop.read(caller.release.shop.numbers))
+    world.orders.saw(numbers, known=known if world.orders is orders else ())
+
+
+async def read_last_order(caller: Caller) -> None:
+    """Read a value whose class differs between the releases."""
+    if caller.release is NEW or caller.world.orders_before_upgrade is None:
+        try:
+            await caller.timed(caller.shop.read(caller.release.shop.last))
+        except EXPECTED:
+            raise
+        except Exception as error:  # noqa: BLE001 - any other error is a violation
+            is_outdated = caller.world.orders_before_upgrade is not None
+            require(is_outdated, "Releases work together", f"{caller.name}: {error!r}")
+
+
+async def hold_lock(caller: Caller) -> None:
+    """Wait some time for the lock, and keep it for up to three leases, often while cut off."""
+    world, random = caller.world, caller.world.random
+    lock, lease = caller.shop.part(lambda shop: shop.lock), world.lease
+    with trio.move_on_after(random.choice((0.02, 0.1, 8.0, 8.0))) as waiting:
+        async with hold(lock, holder=caller.name, lease=lease) as token:
+            waiting.relative_deadline = random.uniform(0, 3 * lease)
+            with world.holders.holding(caller.name, token):
+                world.note("lock held", token)
+                if world.has_faults and random.random() < 0.3:
+                    world.nursery.start_soon(isolate_holder, world, caller.name)
+                await trio.sleep_forever()
+
+
+async def put_key(caller: Caller) -> None:
+    """Store a key, and look whether it is still there shortly before it may expire."""
+    world, leases = caller.world, caller.shop.part(lambda shop: shop.leases)
+    key, ttl = f"key {next(world.numbers)}", world.random.uniform(0.5, 4.0)
+    began, cluster = trio.current_time(), world.cluster
+    world.keys.requested.add(key)
+    world.keys.stored(key, await caller.timed(leases.do(Leases.put, key, 0, ttl)))
+    await trio.sleep_until(began + ttl - 0.3)
+    if await caller.timed(leases.read(Leases.get, key)) is None and cluster == world.cluster:
+        lasted = trio.current_time() - began + STAMP_SECONDS
+        require(lasted >= ttl, "No lease ends early", f"{key} lasted {lasted} of {ttl} s")
+
+
+async def put_item(caller: Caller) -> None:
+    """Add an item to the queue."""
+    world, item = caller.world, next(caller.world.numbers)
+    items = world.items
+    await caller.timed(caller.shop.part(lambda shop: shop.queue).do(Queue.put, item))
+    items.put.append(item)
+
+
+async def take_item(caller: Caller) -> None:
+    """Wait for an item, often for so short a time that the wait is cancelled halfway.
+
+    Only clients do this, because they never crash, which could lose an item.
+    """
+    world = caller.world
+    items = world.items
+    with trio.move_on_after(world.random.uniform(0, 16) * world.network.ticks * TICK):
+        item = await wait_item(caller.shop.part(lambda shop: shop.queue))
+        items.taken.append(item)
+        if world.items is not items:  # it may be from either cluster
+            world.items.put = [each for each in world.items.put if each != item]
+
+
+async def watch_keys(world: World, shop: Any) -> None:
+    """Follow all changes of the keys, and begin again after an error that says to do so."""
+    leases = shop.part(lambda shop: shop.leases)
+    while True:
+        with suppress(ChangesLost, *EXPECTED):
+            revision, _ = await leases.read(Leases.listing)
+            world.keys.seen |= world.keys.requested
+            changes = Changes(leases, after=revision)
+            while True:
+                with suppress(Unavailable):
+                    world.keys.seen.add((await anext(changes)).key)
+
+
+ORDERS: tuple[Action, ...] = (add_order, add_order, read_orders)
+"""The actions of every run."""
+
+EXTRAS: dict[str, tuple[Action, ...]] = {
+    "results": (read_last_order,),
+    "lock": (hold_lock, hold_lock, hold_lock),
+    "leases": (put_key, put_key),
+    "queue": (put_item, put_item, take_item, take_item, take_item),
+}
+"""Each run adds one of these groups, so that its few calls meet each other."""

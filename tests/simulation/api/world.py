@@ -1,0 +1,100 @@
+"""The machines of one run, and all that its callers have observed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from itertools import count
+from logging import getLogger
+from random import Random
+
+import trio
+
+from quorum import Client, Config, connect
+from tests.simulation.api.checks import Holders, Items, Keys, Orders, require
+from tests.simulation.api.hosts import ADDRESSES, NAMES, TIMEOUT, Host
+from tests.simulation.api.network import HERE, Network
+
+CLIENTS = ("c1", "c2", "operator")
+
+PATIENCE = 90.0
+"""Seconds in which the cluster must do anything that an operator waits for."""
+
+LOOK_SECONDS = 0.2
+"""The interval of an operator's checks, as in the runbooks."""
+
+
+class World:
+    """Everything that the procedures, the faults and the workload share."""
+
+    def __init__(self, random: Random, nursery: trio.Nursery, counts: Counter[str]) -> None:
+        self.random, self.nursery, self.counts = random, nursery, counts
+        self.config = Config(
+            heartbeat=0.75,
+            election_timeout=2.0,
+            disk_grace=3.0,
+            snapshot_entries=random.choice((8, 30)),
+            tail_entries=random.choice((0, 5)),
+        )
+        self.pause = random.choice((0.2, 0.8, 1.5, 1.5))
+        """The mean time between two calls of a client, in seconds."""
+        self.lease = random.choice((1.0, 4.0))
+        """The lease of all holders of the lock, in seconds."""
+        self.network = Network(random)
+        self.hosts = {
+            name: Host(name, self.network, self.config, random, nursery) for name in NAMES
+        }
+        self.numbers = count(1)
+        """Unique numbers for orders, keys and items."""
+        self.cluster = 0
+        """The number of restores and recoveries so far."""
+        self.orders, self.holders, self.keys, self.items = Orders(), Holders(), Keys(), Items()
+        self.orders_before_upgrade: int | None = None
+        """The number of known orders when `upgrade` was first called."""
+        self.is_upgraded = False
+        self.has_faults = False
+        """True while a procedure with faults runs."""
+        self.is_working = True
+        """False when the callers are to begin no further call."""
+        self.calls = 0
+        """The calls that have not returned."""
+
+    def note(self, what: str, detail: object = "") -> None:
+        """Count an event, and log it."""
+        self.counts[what] += 1
+        getLogger("simulation").info("* %s %s", what, detail)
+
+    @property
+    def servers(self) -> list[Host]:
+        """The machines whose server is meant to run."""
+        return [host for host in self.hosts.values() if host.is_started]
+
+    def links_of(self, name: str, others: Sequence[str] = NAMES + CLIENTS) -> list[tuple[str, str]]:
+        """Return the links between one machine and others, in both directions."""
+        return [link for other in others for link in ((name, other), (other, name))]
+
+    def begin_cluster(self, orders: list[int]) -> None:
+        """Record a restore or a recovery, after which at least these orders must be there."""
+        self.cluster += 1
+        self.orders, self.items = Orders(orders, self.orders.refused), Items()
+        self.keys.unseen.clear()
+
+    @asynccontextmanager
+    async def connect(self, name: str, first: Host | None = None) -> AsyncIterator[Client]:
+        """Connect from the machine of a client. It tries `first` before the other servers."""
+        names = self.random.sample(NAMES, len(NAMES))
+        names.sort(key=lambda each: self.hosts[each] is not first)
+        here = HERE.set(name)
+        try:
+            async with connect([ADDRESSES[each] for each in names], timeout=TIMEOUT) as client:
+                yield client
+        finally:
+            HERE.reset(here)
+
+    async def wait_until(self, condition: Callable[[], object], what: str) -> None:
+        """Look at a condition from time to time until it holds."""
+        deadline = trio.current_time() + PATIENCE
+        while not condition():
+            require(trio.current_time() < deadline, "Progress", f"it is still not true that {what}")
+            await trio.sleep(LOOK_SECONDS)

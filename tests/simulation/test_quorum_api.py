@@ -1,0 +1,77 @@
+"""The simulation of the public API finds nothing, covers its procedures, and is reproducible."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from random import Random
+
+import trio
+
+from quorum.trio.loop import Loop
+from tests.simulation.api.__main__ import main
+from tests.simulation.api.application import Order, Shop
+from tests.simulation.api.procedures import add, at_server, found
+from tests.simulation.api.run import SCENARIOS, run
+from tests.simulation.api.world import World
+
+
+def test_no_guarantee_is_broken():
+    """Each procedure runs three times, and the faults really strike."""
+    counts: Counter[str] = Counter()
+    for seed in range(3 * len(SCENARIOS)):
+        report = run(seed)
+        assert report.violation is None, f"seed {seed}: {report.violation}"
+        counts += report.counts
+
+    assert counts.keys() >= {
+        "lock held",
+        "old servers return",
+        "error: ClusterRecovered",
+        "server stopped: MachineFailed",
+        "server stopped: StorageError",
+    }
+
+
+async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_snapshot(
+    nursery, autojump_clock, monkeypatch
+):
+    """Nothing closes the transfer's connection then. The simulation has found this."""
+    world = World(Random(0), nursery, Counter())
+    monkeypatch.setattr("trio.open_tcp_stream", world.network.dial)
+    nursery.start_soon(world.network.run)
+    await found(world, grows=False)
+    for number in range(40):
+        await at_server(world.servers[0], lambda shop, n=number: shop.do(Shop.add, Order(n)))
+    spare, save = world.hosts["n4"], Loop.snapshot_received
+
+    async def lose_power(*_):
+        monkeypatch.setattr(Loop, "snapshot_received", save)
+        spare.crash(power_cut=True)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Loop, "snapshot_received", lose_power)
+    await add(world, spare)
+
+    assert Loop.snapshot_received is save
+
+
+def test_a_seed_determines_its_run(caplog):
+    """The same seed gives the same events, in the same order."""
+    caplog.set_level(logging.INFO)
+    logs = []
+    for _ in range(2):
+        caplog.clear()
+        seconds = [run(seed).seconds for seed in (1, 3, 6)]
+        logs.append((seconds, [line for line in caplog.messages if line.startswith("*")]))
+
+    assert logs[0] == logs[1]
+
+
+def test_the_command_reports_its_progress(capsys, monkeypatch):
+    """It exits with 0 if it has found nothing."""
+    monkeypatch.setattr("logging.disable", lambda _: None)
+    monkeypatch.setattr("gc.freeze", lambda: None)
+
+    assert main(["--seeds", "2", "--first", "4"]) == 0
+    assert "2 of 2 seeds" in capsys.readouterr().out
