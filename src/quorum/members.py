@@ -63,6 +63,8 @@ async def _run(options: argparse.Namespace) -> None:
                 await client.replace_member(options.old, options.name, options.address)
             case "upgrade":
                 await client.upgrade(int(options.version))
+                sys.stdout.write(f"Done. The cluster uses version {options.version}.\n")
+                return
             case "transfer":
                 await client.transfer_leadership(options.name)
         if options.command != "list":

@@ -95,9 +95,10 @@ def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
         status = counter.status()
     capfd.readouterr()
 
-    servers[status.leader].send_signal(signal.SIGINT)
+    leader = servers[str(status.leader)]
+    leader.send_signal(signal.SIGINT)
 
-    assert servers[status.leader].wait() == 0
+    assert leader.wait() == 0
     assert f"term {status.term + 1}" in capfd.readouterr().err
 
 

@@ -119,7 +119,9 @@ def _plain_decimal(value: Any) -> Any:
 
 
 def _typed_decimal(plain: Any) -> Decimal:
-    return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(plain)
+    if isinstance(plain, Decimal):
+        return plain
+    return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
 
 
 def _native(kind: Any) -> Hooks:

@@ -38,7 +38,8 @@ def failure_of(error: Exception) -> Failed:
 def details_of(error: Exception) -> bytes:
     """Encode an exception for `as_own_type`."""
     classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]
-    names = (*vars(error), *(field_names(error.__class__) or ()))
+    own: Any = type(error)
+    names = (*vars(error), *(field_names(own) or ()))
     attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
     args = error.args if all(map(_arrives, error.args)) else ()
     kept = {name: value for name, value in attributes.items() if _arrives(value)}
@@ -62,21 +63,21 @@ def as_own_type(failed: CommandFailed) -> CommandFailed:
 
 def _arrives(value: Any) -> bool:
     """Return whether a value arrives unchanged, and is encoded alike on all servers."""
-    if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
-        return False
     try:
+        if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
+            return False
         copy = cbor2.loads(cbor2.dumps(value, encoders={set: _refuse, frozenset: _refuse}))
+        return difference(value, copy, _DEPTH_MAX) is None
     except Exception as error:  # noqa: BLE001 - the value stays behind
         raise_if_local(error)
         return False
-    return difference(value, copy, _DEPTH_MAX) is None
 
 
 def _refuse(*_: object) -> None:
     raise TypeError("the order of a set differs between servers")
 
 
-def _find(classes: Sequence[Sequence[str]]) -> list[type[Exception]]:
+def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
     """Return those of the named exception classes that this process has, base classes first."""
     found: list[type[Exception]] = [Exception]
     for module, name in reversed(classes):

@@ -147,7 +147,7 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
 
 def _equal(value: Any, copy: Any) -> bool:
     if isinstance(value, Decimal):
-        return value.as_tuple() == copy.as_tuple()
+        return bool(value.as_tuple() == copy.as_tuple())
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 

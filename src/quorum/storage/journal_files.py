@@ -463,7 +463,7 @@ def _warn_members_ignored(server: NodeId, given: Members, stored: Members) -> No
         WARNING,
         "members_ignored",
         "%(server)s ignores the bootstrap members %(given)s, because it has data. The members are "
-        "%(members)s; change them with `python -m quorum.members`",
+        "%(members)s; change them with `python -m quorum members`",
         server=server,
         given=", ".join(given.everyone),
         members=", ".join(stored.everyone),

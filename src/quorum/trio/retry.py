@@ -73,7 +73,7 @@ async def retry(
             taken effect. A refusal says that nothing was written, which would not be true.
 
     """
-    last: QuorumError
+    last: QuorumError | None = None
     began, in_doubt = trio.current_time() - waited, False
     for pause in pauses(random):
         try:
@@ -83,7 +83,9 @@ async def retry(
         except FinalError as final:
             raise final.make_error(in_doubt) from None
         except (Indeterminate, Stopped) as error:
-            in_doubt, last = writes, error
+            in_doubt = writes
+            is_cut_short = not writes and trio.current_time() >= began + timeout
+            last = last if last and is_cut_short else error  # the earlier one says more
         except (NotLeader, Overloaded, Superseded, Unavailable) as error:
             last = error
         except (TypeError, ValueError, ChangeRefused, ConfigError) as error:

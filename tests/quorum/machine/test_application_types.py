@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from decimal import Decimal, localcontext
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_interface, ip_network
+from types import GenericAlias
 from typing import Annotated, Any, Generic, Literal, TypeVar
 from uuid import UUID, uuid4
 
@@ -118,7 +119,7 @@ def keeper(kind):
         return value
 
     keep.__annotations__ = {"value": kind, "return": kind}
-    fields = [("values", list[kind], field(default_factory=list))]
+    fields = [("values", GenericAlias(list, kind), field(default_factory=list))]
     return make_dataclass("Keeper", fields, namespace={"keep": command(keep)})
 
 
@@ -158,6 +159,8 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
         (list[UUID | datetime | None], [ID, datetime(2026, 1, 1, tzinfo=UTC)]),
         (list[UUID | str], [ID, str(ID)]),
         (list[timedelta | int], [timedelta(1), 1]),
+        (dict[Decimal, frozenset[timedelta]], {Decimal("-0"): frozenset({timedelta(1)})}),
+        (list[Decimal | float | None], [Decimal("NaN"), Decimal(1), 1.0]),
         (Any, [ID, Decimal("1.0")]),
         (list[Deposit | Withdraw | Close | int], [Withdraw(1), Deposit(1), Close(""), 1]),
         (Item, Item(itemName="a", cents=2, sizes=[1], parts=[Item(itemName="b")])),
@@ -278,11 +281,15 @@ def test_a_model_gains_a_field_in_a_rolling_upgrade():
     for writer, job in ((old, OldJob(name="a", size=1)), (new, Job(name="b", tags=[]))):
         payload = call(writer, job)
         assert apply(old, payload).name == apply(new, payload).name
+    new.state.values[0].tags = []  # as a command of the new release may
 
     machines = old, new, restored(OldJob, new), restored(Job, old)
     assert len({machine.state_digest() for machine in machines}) == 1
     with pytest.raises(NotUpgraded, match="tags"):
         call(new, Job(name="c", tags=["new"]))
+    for machine in (new, machines[-1]):  # only one of them knows that `tags` was given
+        machine.upgrade(2)
+    assert new.state_digest() == machines[-1].state_digest()
     check_upgrade(keeper(OldJob), keeper(Job), [encode(type(old.state).keep, OldJob(name="a"))])
 
 
