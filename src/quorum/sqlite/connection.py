@@ -67,9 +67,13 @@ def _watched(method: Callable[..., Any]) -> Any:
         connection: Any = cursor.connection
         connection.check_usable()
         try:
-            return method(cursor, *args, **kwargs)
+            result = method(cursor, *args, **kwargs)
         except (sqlite3.Error, MemoryError) as error:
             problem = connection.judge(error)
+        else:
+            if cursor.lastrowid == _ROWID_MAX:
+                connection.problem = f"the row ID {_ROWID_MAX} is reserved"
+            return result
         raise problem
 
     return call
@@ -99,6 +103,8 @@ class Connection(sqlite3.Connection):
         super().__init__(path, isolation_level=None, check_same_thread=False)
         self.fault: BaseException | None = None
         """The error of this computer, after which nothing is committed any more."""
+        self.problem = ""
+        """The reason why the command under way must be undone, even if it succeeds."""
         self._own = sqlite3.Cursor(self)
         self._is_trusted = self._in_command = self._changes_tables = False
         self._refusal = ""
@@ -160,7 +166,7 @@ class Connection(sqlite3.Connection):
             self.run("BEGIN IMMEDIATE")
         self.run("SAVEPOINT quorum_command")
         self.run("REPLACE INTO quorum_state VALUES (0, NULL)")  # resets `last_insert_rowid()`
-        self._seed, self._draws, self._in_command = seed, 0, True
+        self._seed, self._draws, self._in_command, self.problem = seed, 0, True, ""
 
     def end_command(self, *, keep: bool) -> str:
         """Keep or undo the changes of a command. Return a reason if they cannot be kept."""
@@ -171,9 +177,7 @@ class Connection(sqlite3.Connection):
             raise self.fault
         if not self.in_transaction:
             return "a ROLLBACK conflict clause or trigger has undone the command"
-        problem = ""
-        if self.run("SELECT last_insert_rowid()") == [(_ROWID_MAX,)]:
-            problem = f"the row ID {_ROWID_MAX} is reserved"
+        problem = self.problem
         if self._changes_tables:
             self._changes_tables = False
             tables = self.run("SELECT sql FROM sqlite_schema WHERE type = 'table'")

@@ -24,6 +24,9 @@ from quorum.sqlite.connection import Connection
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import SNAPSHOT_SYNC_BYTES
 
+WAL_PAGES: Final = 4000
+"""SQLite moves its write-ahead log into the database, with two syncs, after so many pages."""
+
 WAL_BYTES_KEPT: Final = 16 << 20
 """SQLite cuts its write-ahead log to this size after it has grown behind a long read."""
 
@@ -58,6 +61,7 @@ class Files:
             on_error.callback(writer.close)
             writer.run(f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'}")
             writer.run("PRAGMA journal_mode = WAL")
+            writer.run(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
             writer.run(f"PRAGMA journal_size_limit = {WAL_BYTES_KEPT}")
             writer.run("PRAGMA foreign_keys = ON")
             on_error.pop_all()

@@ -77,11 +77,14 @@ class _Commands(Replicated[Any]):
         """The successful commands of the open transaction."""
 
     def _fields_of(self, state: object) -> object:
-        if field_names(type(state)):
-            raise ConfigError(
-                f"{type(state).__name__} has fields, which would not be saved: use tables"
-            )
+        kind: Any = type(state)
+        if field_names(kind):
+            raise ConfigError(f"{kind.__name__} has fields, which would not be saved: use tables")
         return _NoFields()
+
+    def upgrade(self, version: int) -> None:
+        if version > self.in_force:  # a restart passes through the versions that the file has had
+            super().upgrade(version)
 
     def look(self, question: Callable[[Any], R]) -> R:
         with self.files.reading() as reader:
@@ -212,7 +215,7 @@ class DatabaseMachine(StoredSessions):
         """See `LargeState`. A connection must not be used in a forked process."""
         return False
 
-    def state_digest(self) -> SnapshotData:  # type: ignore[override]
+    def state_digest(self) -> SnapshotData:
         """See `Comparable`: all tables and rows, however they are laid out in the file."""
         files, stack = self._commands.files, ExitStack()
         chunks = _content(stack.enter_context(files.reading()), stack)

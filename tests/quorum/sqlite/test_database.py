@@ -12,8 +12,10 @@ from hypothesis import strategies as st
 
 from quorum import ConfigError, Entries, Failed, MachineFailed, MachineTooOld, command, encode
 from quorum.machine import session_requests as requests
+from quorum.machine.commands import command_of
 from quorum.machine.replicated_object import with_sessions
 from quorum.machine.sessions import Sessions
+from quorum.machine.state_machine import resume_version, switch_version
 from quorum.sqlite import Database
 from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
 from tests.quorum.sqlite.shop import Shop, ShopWithPrices
@@ -171,6 +173,27 @@ def test_a_command_that_is_repeated_after_a_restart_gets_its_first_result(tmp_pa
     assert 2 == machine.open(tmp_path)
     assert [result] == apply(machine, 3, request)
     assert ["a"] == names(machine)
+    machine.close()
+
+
+def test_a_restart_keeps_the_version_and_the_recorded_schema_of_the_commands(tmp_path):
+    """A migration is committed only by the sync that stores its index."""
+
+    class Third(ShopWithPrices):
+        @command(since=3)
+        def nothing(self) -> None:
+            pass
+
+    for is_synced in (False, True):
+        machine = start(tmp_path, Third)
+        switch_version(machine, 1, 3, 1)
+        if is_synced:
+            machine.sync(1)
+            apply(machine, 2, machine.machine.encode_call((), command_of(Shop.add), ("a",), {}))
+        machine.close()
+    machine = start(tmp_path, Third)
+    resume_version(machine, 3, 2)
+    assert (3, True) == (machine.machine.in_force, machine.machine.schema.is_own)
     machine.close()
 
 
