@@ -52,12 +52,9 @@ NODES: Final[Group] = ("nodes", "")
 """Changes with any node or its own checks."""
 DEFINITIONS: Final[Group] = ("definitions", "")
 """Changes when a service is registered, deregistered or redefined."""
-SUMMARIES: Final = (
-    NODES,
-    DEFINITIONS,
-    (BY_STATUS, ""),
-    *((BY_STATUS, status.value) for status in Status),
-)
+ANY_STATUS: Final[Group] = (BY_STATUS, "")
+STATUSES: Final = {status: (BY_STATUS, status.value) for status in Status}
+SUMMARIES: Final = (NODES, DEFINITIONS, ANY_STATUS, *STATUSES.values())
 
 
 class ServiceTable(Content[Instance]):
@@ -241,7 +238,8 @@ class ServiceTable(Content[Instance]):
 
     def commit(self, edits: Sequence[Edit]) -> Iterable[Group]:
         """Combine all changes of one instance into one, and update the indexes."""
-        index, groups = self.db.applied, dict[Group, None]()
+        index = self.db.applied
+        groups: dict[Group, None] = {}
         for key, (old, new) in net_changes(edits).items():
             if isinstance(key, str):
                 groups[NODES] = groups[BY_NODE, key] = None
@@ -254,7 +252,7 @@ class ServiceTable(Content[Instance]):
                 groups[BY_SERVICE, change.row.service.name] = None
         for _, old, new in edits:
             for status in _touched_statuses(old, new):
-                groups[BY_STATUS, ""] = groups[BY_STATUS, status.value] = None
+                groups[ANY_STATUS] = groups[STATUSES[status]] = None
         for kind, name in groups:
             if kind == BY_SERVICE:
                 self._service_indexes.changed(name, index, exists=name in self._by_name)
@@ -374,16 +372,13 @@ def _changes_of(
         yield RowChange(index, ChangeKind.ADDED, new)
 
 
-def _touched_statuses(old: Any, new: Any) -> Iterator[Status]:
-    """Yield the statuses, before and after, of the checks whose `NodeCheck` a change concerns."""
+def _touched_statuses(old: Any, new: Any) -> list[Status]:
+    """Return the statuses, before and after, of the checks whose `NodeCheck` a change concerns."""
     before, after = own_checks(old), own_checks(new)
-    if not (before or after):
-        return
-    if old and new and _is_redefined(old, new):
-        yield from (state.status for state in after)
-    if before is not after:
-        kept = set(map(id, before)) & set(map(id, after))
-        yield from (state.status for state in (*before, *after) if id(state) not in kept)
+    if old is None or new is None or _is_redefined(old, new):
+        return [state.status for state in before + after]
+    kept = set(map(id, before)).intersection(map(id, after))
+    return [state.status for state in before + after if id(state) not in kept]
 
 
 def _is_redefined(old: Any, new: Any) -> bool:
