@@ -36,7 +36,7 @@ from catalog.features.local.requests import (
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.queries.values import QueryResult
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
-from catalog.features.services.queries import Lookup, Nodes, Services
+from catalog.features.services.queries import Lookup, Nodes, Services, answer_of
 from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
@@ -170,11 +170,15 @@ class Catalog(ContextManagers):
             max_age: accept a cached result of the agent that was current at most this number of
                 seconds ago; while no server responds, it may be older: see `Answer.age`.
 
+        Raises:
+            PermissionDenied: the token may read none of the instances.
+            Unavailable: it is not known whether there are any.
+
         """
         reply = await self.ask(
             Lookup(name, healthy, tag, near=near, consistency=consistency, max_age=max_age)
         )
-        return Answer(reply.index, name, reply.value.instances, reply.age, reply.cached)
+        return answer_of(reply)
 
     async def wait_change(
         self,
@@ -194,7 +198,7 @@ class Catalog(ContextManagers):
         reply = await self.ask(
             Lookup(name, healthy, tag, consistency=Consistency.STALE, after=after, wait=wait)
         )
-        return Answer(reply.index, name, reply.value.instances, reply.age)
+        return answer_of(reply)
 
     async def services(
         self, *, consistency: Consistency = Consistency.DEFAULT

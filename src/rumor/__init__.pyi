@@ -19,6 +19,7 @@ from rumor.core.messages import Address as Address
 from rumor.core.messages import Health as Health
 from rumor.core.messages import Name as Name
 from rumor.core.messages import UserEvent as UserEvent
+from rumor.core.record_set import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
 from rumor.core.record_set import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.errors import AgentClosed as AgentClosed
 from rumor.errors import ConfigError as ConfigError

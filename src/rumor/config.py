@@ -14,6 +14,7 @@ from typing import Self
 
 from attrs import Attribute, evolve, fields, frozen
 
+from rumor.core.record_set import RECORDS_BYTES_CEILING, RECORDS_BYTES_MAX
 from rumor.errors import ConfigError
 
 ENVELOPE_BYTES_MAX = 80
@@ -126,6 +127,10 @@ class Config:
     """Size of the member list. If it is full, a new member replaces a failed or departed one, or
     else is ignored and counted."""
 
+    records_bytes_max: int = RECORDS_BYTES_MAX
+    """Size of all records that this member publishes, up to 2 MiB. Every member has a copy. A
+    catalog agent ignores it: see its ``gossip_services_bytes_max``."""
+
     events_max: int = 512
     """User events that are kept to detect duplicates and to send them to new members. ``broadcast``
     raises an error while half as many wait to be sent."""
@@ -168,6 +173,8 @@ class Config:
                 f"time to answer within probe_interval={self.probe_interval}; "
                 "it must be less than 1/1.8 of it",
             )
+        if self.records_bytes_max > RECORDS_BYTES_CEILING:
+            raise ConfigError(f"records_bytes_max must be at most {RECORDS_BYTES_CEILING} bytes")
         if self.suspicion_max_multiplier < 1:
             raise ConfigError("suspicion_max_multiplier must be at least 1")
         if self.datagram_bytes_max < DATAGRAM_BYTES_MIN or self.datagram_bytes_max > 65_507:

@@ -4,8 +4,10 @@
     ├── lock             held while an agent uses the directory
     ├── bootstrap.json   see `catalog.cluster.bootstrap`
     ├── keyring.json     see `catalog.cluster.keyring`
+    ├── members.json     see `catalog.cluster.remembered`
     ├── members-wan      see `catalog.wan.pool`
     ├── node-id          see `catalog.config.node_id`
+    ├── permissions      see `catalog.features.acl.saved_tokens`
     ├── raft-cluster     see `catalog.cluster.raft_cluster`
     ├── registrations    see `catalog.features.local.persistence`
     └── raft/            see `quorum.storage`

@@ -32,12 +32,17 @@ async def join_cluster(
     connections: Connections,
     state: BootstrapState,
     discover: rumor.Discovery | None = None,
-) -> None:
+    *,
+    was_member: bool = False,
+) -> bool:
     """Join through the addresses in `config.join` and those known from before a restart.
 
     All of them are resolved at each attempt. The agent is a member as soon as one other agent has
     answered, or has joined this one: servers that start together may each name another one that
-    does not run yet.
+    does not run yet. An agent that `was_member` before its restart needs no answer.
+
+    Returns:
+        False if the agent is alone although its seeds name others.
 
     Raises:
         StartError: none answered within `config.retry_join` seconds, or the agents there belong to
@@ -53,16 +58,19 @@ async def join_cluster(
         except rumor.JoinFailed as error:
             problem = str(error)
         else:
-            if answered or not seeds or config.server or config.serverless:
-                return  # it has reached only itself, and waits for the others to join it
+            if answered or not seeds or config.server or config.serverless or was_member:
+                return True  # if it has reached only itself, it waits for the others to join it
             problem = "it leads only to this agent itself"
         if len(gossip.members) > 1:
-            return
+            return True
         if not seeds or state.agreed or config.serverless:
             log.warning("%s", problem)  # the others may start later; gossip tries them again
-            return
+            return not seeds
         if text := await other_datacenter(config, connections, seeds):
             raise StartError(text)
+        if was_member:
+            log.warning("%s", problem)
+            return False
         where = ", ".join(map(seed_text, seeds))
         if trio.current_time() >= give_up and len(gossip.members) == 1:  # else one joined meanwhile
             raise StartError(

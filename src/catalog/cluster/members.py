@@ -26,6 +26,8 @@ class KnownAgents:
 
     def __init__(self, gossip: rumor.Agent, cluster: RaftCluster) -> None:
         self.cluster = cluster
+        self.missed_others = False
+        """True if the agent knew of other members at its start, and reached none of them."""
         self._members: Mapping[str, rumor.Member] = {}
         """The members that were decoded last."""
         self._gossip = gossip

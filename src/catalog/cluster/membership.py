@@ -32,6 +32,7 @@ from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import AgentMetadata
 from catalog.cluster.raft_cluster import RaftCluster
+from catalog.cluster.remembered import RememberedMembers
 from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
 from catalog.cluster.unique_name import UniqueName
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig, format_address
@@ -72,13 +73,20 @@ class Membership:
         """Join the other agents, and keep `agents` up to date from now on.
 
         Raises:
-            StartError: no address in `config.join` answers, or another agent has this name.
+            StartError: no address in `config.join` answers and the agent has never been a member,
+                or another agent has this name.
 
         """
-        connections = self._network.connections
-        await join_cluster(self.config, self.gossip, connections, self._home.state, discover)
+        config, gossip, connections = self.config, self.gossip, self._network.connections
+        remembered = RememberedMembers(config)
+        was_member = bool(remembered.addresses)
+        joined = await join_cluster(
+            config, gossip, connections, self._home.state, discover, was_member=was_member
+        )
+        await self._nursery.start(remembered.run, gossip, self.agents)
         await self.unique_name.check()
         self.agents.read()
+        self.agents.missed_others = (was_member or not joined) and len(gossip.members) == 1
         self._nursery.start_soon(self.agents.run)
         self._nursery.start_soon(self.unique_name.run)
 
@@ -183,7 +191,7 @@ async def open_membership(
         network.open_gossip(
             config.name,
             meta=_metadata(config, home.state, features).to_meta(),
-            config=config.gossip,
+            config=evolve(config.gossip, records_bytes_max=rumor.RECORDS_BYTES_CEILING),
             cluster=config.pool,
             cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
             keyring=load_keyring(config),

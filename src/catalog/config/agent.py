@@ -40,6 +40,8 @@ __all__ = [
     "parse_address",
 ]
 
+GOSSIP_SERVICES_BYTES_MAX = 1024 * 1024
+"""Half of what gossip carries for one member; the rest is for the results of checks."""
 RAFT = evolve(quorum.config.Config.lan(), commit_delay=0.0)
 """Followers learn of each commit at once, because many clients wait there for changes."""
 
@@ -239,6 +241,11 @@ class AgentConfig:
     program as the user of this agent."""
     connections_per_host_max: int = field(default=100, kw_only=True, validator=instance_of(int))
     """Connections for requests that one host may open to this agent."""
+    gossip_services_bytes_max: int = field(
+        default=256 * 1024, kw_only=True, validator=instance_of(int)
+    )
+    """Size of this agent's services with gossip replication, up to 1 MiB; every agent has a copy.
+    It counts their definitions, so the result of a check never displaces a service."""
     autopilot: AutopilotConfig = field(factory=AutopilotConfig, kw_only=True)
     """The thresholds by which the leader adds voters and removes lost servers."""
     raft: quorum.config.Config = field(default=RAFT, kw_only=True)
@@ -268,6 +275,8 @@ class AgentConfig:
             raise ConfigError("tls_ca, tls_cert and tls_key belong together: give all three")
         if self.connections_per_host_max < 1:
             raise ConfigError("connections_per_host_max must be at least 1")
+        if not 0 <= self.gossip_services_bytes_max <= GOSSIP_SERVICES_BYTES_MAX:
+            raise ConfigError(f"gossip_services_bytes_max must be 0 to {GOSSIP_SERVICES_BYTES_MAX}")
         self._check_addresses()
 
     def _check_addresses(self) -> None:

@@ -101,6 +101,9 @@ class Caller:
         """True if something was hidden from the caller, and the caller may know that."""
         return False
 
+    def disclose(self) -> None:
+        """Let even an anonymous caller know if the result is `filtered`."""
+
     def may(self, need: Need) -> bool:  # noqa: ARG002
         """Return whether the caller has a permission."""
         return True

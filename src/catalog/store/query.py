@@ -39,6 +39,8 @@ class Reply(Generic[T_co]):
     """True if the agent answered from its cache."""
     filtered: bool = False
     """True if the caller's token may not read the whole result."""
+    partial: bool = False
+    """True if the agent could not ask all sources, so that the result may lack values."""
 
     def visible_to(self, caller: Caller) -> Reply[T_co]:
         """See `Caller.visible`."""

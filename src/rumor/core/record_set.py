@@ -15,7 +15,10 @@ from typing import TypeAlias
 from attrs import define, field, frozen
 
 RECORDS_BYTES_MAX = 16_384
-"""Limit for all records of one member; see :func:`record_size`."""
+"""The default limit for all records of one member; see :func:`record_size`."""
+
+RECORDS_BYTES_CEILING = 2 * 1024 * 1024
+"""The highest limit that a member may have. Copies may be this large, so limits may differ."""
 
 KEY_BYTES_MAX = 512
 """Limit for the key of a record."""
@@ -64,7 +67,7 @@ class RecordDelta:
 
 
 def record_size(key: str, value: bytes | None) -> int:
-    """Return the bytes that a record counts towards :data:`RECORDS_BYTES_MAX`."""
+    """Return the bytes that a record counts towards the limit of its member."""
     return 0 if value is None else len(key.encode()) + len(value) + OVERHEAD_BYTES
 
 
@@ -107,7 +110,7 @@ class RecordSet:
         changed: Changed = []
         while (change := self.early.pop(self.version + 1, None)) is not None:
             size = self.size_with(change.key, change.value)
-            if size > RECORDS_BYTES_MAX:
+            if size > RECORDS_BYTES_CEILING:
                 break  # no correct member sends it
             self.version, self.size = change.version, size
             if change.value is None:
@@ -135,7 +138,7 @@ class RecordSet:
             if (value := self.get(key) if sent is None else sent) is not None
         }
         size = sum(record_size(key, value) for key, (_, value) in entries.items())
-        if size > RECORDS_BYTES_MAX:
+        if size > RECORDS_BYTES_CEILING:
             return []
         changed: Changed = [(key, None) for key in self.entries if key not in entries]
         changed += [(key, value) for key, (_, value) in entries.items() if value != self.get(key)]

@@ -21,7 +21,7 @@ from rumor.core.events import (
     SeedResolved,
 )
 from rumor.core.messages import Address, Coordinate, Name
-from rumor.core.record_set import RECORDS_BYTES_MAX, record_size
+from rumor.core.record_set import record_size
 from rumor.errors import (
     ConfigError,
     EventTooLarge,
@@ -152,7 +152,7 @@ class Agent(Driver):
         one fails, leaves or restarts.
 
         Raises :class:`~rumor.errors.RecordsTooLarge` unless the key takes 1 to 512 bytes, and all
-        keys and values of this member, with 16 bytes for each, fit into ``RECORDS_BYTES_MAX``.
+        keys and values of this member, with 16 bytes for each, fit into ``records_bytes_max``.
         """
         self._check_open()
         if value is not None and type(value) is not bytes:
@@ -163,10 +163,10 @@ class Agent(Driver):
             raise RecordsTooLarge(f"{error}; nothing was published") from error
         mine = self._swim.records.get(self.name)
         size = record_size(key, value) if mine is None else mine.size_with(key, value)
-        if size > RECORDS_BYTES_MAX:
+        if size > (limit := self._config.records_bytes_max):
             raise RecordsTooLarge(
                 f"the records of {self.name} would take {size} bytes, and the limit is "
-                f"{RECORDS_BYTES_MAX}; nothing was published: shorten or delete some"
+                f"{limit}; nothing was published: shorten or delete some"
             )
         self._step(PublishRequested(key, value))
         await trio.lowlevel.checkpoint()

@@ -60,7 +60,7 @@ from rumor.core.messages import (
 )
 from rumor.core.record_set import (
     KEY_BYTES_MAX,
-    RECORDS_BYTES_MAX,
+    RECORDS_BYTES_CEILING,
     RecordChange,
     RecordDelta,
     RecordVersion,
@@ -290,8 +290,8 @@ def check_record_key(value: Any) -> str:
 
 
 def _record_value(value: Any) -> bytes | None:
-    if value is not None and (type(value) is not bytes or len(value) > RECORDS_BYTES_MAX):
-        raise ProtocolError(f"expected a value of at most {RECORDS_BYTES_MAX} bytes")
+    if value is not None and (type(value) is not bytes or len(value) > RECORDS_BYTES_CEILING):
+        raise ProtocolError(f"expected a value of at most {RECORDS_BYTES_CEILING} bytes")
     return value
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rumor.core.record_set import RECORDS_BYTES_MAX, RecordChange, RecordDelta, RecordSet
+from rumor.core.record_set import RECORDS_BYTES_CEILING, RecordChange, RecordDelta, RecordSet
 
 CHANGES = [
     RecordChange("a", 0, version, key, value)
@@ -39,7 +39,7 @@ def test_a_delta_has_only_the_missing_values_and_deletes_without_tombstones() ->
 
 def test_a_copy_never_exceeds_the_limit() -> None:
     """The receiver does not rely on the owner's check."""
-    copy, value = at(1), bytes(RECORDS_BYTES_MAX)
+    copy, value = at(1), bytes(RECORDS_BYTES_CEILING)
     copy.add(RecordChange("a", 0, 2, "y", value))
     assert [] == copy.advance() == copy.merge(RecordDelta("a", 0, 2, 0, (("y", 2, value),)))
     assert at(1) == copy

@@ -184,12 +184,16 @@ class CheckedCaller(Caller):
         self.asked = False
         """True once a result may depend on the permissions."""
         self._authorizer = authorizer
+        self._is_told = self.accessor != ANONYMOUS.accessor
 
     @property
     def filtered(self) -> bool:
         """Anonymous callers must not learn that there is more."""
-        told = not self._authorizer.report_only and self.accessor != ANONYMOUS.accessor
-        return told and self.hidden is not None
+        return self._is_told and not self._authorizer.report_only and self.hidden is not None
+
+    def disclose(self) -> None:
+        """See `Caller.disclose`."""
+        self._is_told = True
 
     def may(self, need: Need) -> bool:
         """See `Caller.may`."""

@@ -8,12 +8,14 @@ from __future__ import annotations
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
+import trio
 from attrs import evolve
 
 from catalog import (
     OPEN,
     Answerer,
     Caller,
+    CatalogError,
     Consistency,
     Guard,
     Handler,
@@ -26,10 +28,17 @@ from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
 from catalog.features.acl.requests import Authorize, ChangeAccess, ResolveToken
-from catalog.features.acl.resolver import RemoteResolver, ReplicaResolver, Resolver
+from catalog.features.acl.resolver import (
+    KNOWN_SECONDS,
+    REFRESH_SECONDS,
+    RemoteResolver,
+    ReplicaResolver,
+    Resolver,
+)
+from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.tables import SetToken
-from catalog.features.acl.values import Token
+from catalog.features.acl.values import ANONYMOUS, Token
 
 if TYPE_CHECKING:
     from catalog import RunningNode, RunningServer
@@ -43,12 +52,28 @@ class AccessControl(Guard):
         self.tokens = AgentTokens(acl, config.data_dir, server=config.server)
         self.primary = "" if acl.primary_datacenter == config.datacenter else acl.primary_datacenter
         """The other data centre that has the tokens; empty: this one has them."""
+        saved = SavedTokens(config.data_dir if acl.enabled else None)
         self.remote = RemoteResolver(
-            node.relay, config.datacenter, DEFAULTS[acl.default_policy], self.primary
+            node, config.datacenter, DEFAULTS[acl.default_policy], self.primary, saved
         )
         self.authorizer = Authorizer(node, self._resolver, self.tokens, node.enter(open_audit(acl)))
         self._node = node
         self._acl = acl
+
+    async def run(self) -> None:
+        """Save the known tokens, and know in advance those that an outage will need."""
+        if not self._acl.enabled or (self._node.config.server and not self.primary):
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.remote.saved.run)
+            while self._acl.gossip_services:
+                pause = KNOWN_SECONDS
+                for secret in dict.fromkeys((self.tokens.dns, self.tokens.default)):
+                    try:
+                        await self.remote.find(secret or ANONYMOUS.secret)
+                    except CatalogError:
+                        pause = REFRESH_SECONDS
+                await trio.sleep(pause)
 
     def _resolver(self) -> Resolver:
         return self.remote if self._node.server is None else self._server_guard.resolver

@@ -1,8 +1,8 @@
 """Finding the permissions of a token.
 
-A server reads its replica. Client agents ask a server and cache the result, which they keep using
-while no server responds. Unknown tokens are never cached, and a server reports a token as unknown
-only after it has caught up with the leader.
+A server reads its replica. Client agents ask a server and cache the result. They refresh it in the
+background, and keep using it while no server responds, also after a restart. Unknown tokens are
+never cached, and a server reports a token as unknown only after it has caught up with the leader.
 """
 
 from __future__ import annotations
@@ -18,14 +18,15 @@ import trio
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog import Access, Ask, NoLeader, TokenNotFound, Unavailable
+from catalog import Access, CatalogError, NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
+from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.tables import ACCESS_TABLES, TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
 
 if TYPE_CHECKING:
-    from catalog import RunningServer
+    from catalog import RunningNode, RunningServer
 
 
 NOT_FOUND: Final = "ACL not found"
@@ -35,6 +36,10 @@ KNOWN_SECONDS: Final = 30.0
 """The cache TTL of tokens on client agents, as in Consul."""
 REFRESH_SECONDS: Final = 3.0
 """Time limit for updating a known caller; after it the known permissions stay in use."""
+IDLE_SECONDS: Final = 600.0
+"""A token is refreshed until this time after its last use."""
+STALE_SECONDS: Final = 0.5
+"""The wait for the refresh of a token that was idle for longer, unless the servers are away."""
 
 
 @frozen
@@ -144,46 +149,100 @@ class ReplicaResolver:
             store.detach(topic, look)
 
 
+@define(eq=False, repr=False)
+class Cached:
+    """A token at an agent that has no replica."""
+
+    holder: Holder
+    fetched: float = -inf
+    used: float = -inf
+    has_ended: bool = False
+    refreshed: trio.Event | None = None
+    """Set after the first attempt of the task that refreshes it; `None`: there is no such task."""
+
+
 @define(eq=False, repr=False)  # its fields contain secrets
 class RemoteResolver:
     """Asks servers, here or in the data centre that has the tokens."""
 
-    _ask: Ask
+    _node: RunningNode
     _datacenter: str
     _default: Access
     _primary: str = ""
-    _callers: dict[str, tuple[float, Holder]] = Factory(dict)
-    """Cached callers with their expiry times."""
+    saved: SavedTokens = Factory(SavedTokens)
+    _callers: dict[str, Cached] = Factory(dict)
+    _failing: bool = False
+    """True if the last request was not answered. No caller with a known token waits then."""
 
     async def find(self, secret: str, *, fresh: bool = False) -> Holder:
         """See `Resolver.find`."""
-        until, caller = self._callers.get(secret, (0.0, None))
-        if caller is None or fresh or trio.current_time() >= until:
-            caller = await self._fetch(secret, caller)
-        if caller.expired:
+        cached = self._callers.get(secret)
+        if cached is None and (resolved := self.saved.get(secret)) is not None:
+            cached = self._keep(secret, resolved)
+        if cached is None:
+            cached = await self._fetch(secret)
+        elif fresh and self._is_worth_waiting():
+            await self._try_fetch(secret)
+        cached.used = trio.current_time()
+        if cached.refreshed is None:
+            cached.refreshed = trio.Event()
+            self._node.nursery.start_soon(self._keep_fresh, secret, cached, cached.refreshed)
+        is_stale = cached.used >= cached.fetched + KNOWN_SECONDS
+        if is_stale and not cached.refreshed.is_set() and self._is_worth_waiting():
+            with trio.move_on_after(STALE_SECONDS):
+                await cached.refreshed.wait()
+        if cached.has_ended or cached.holder.expired:
             raise TokenNotFound(NOT_FOUND)
-        return caller
+        return cached.holder
 
-    async def _fetch(self, secret: str, known: Holder | None) -> Holder:
+    def _is_worth_waiting(self) -> bool:
+        return not self._failing and bool(self._node.agents.servers)
+
+    async def _keep_fresh(self, secret: str, cached: Cached, attempted: trio.Event) -> None:
+        """Refresh a token for as long as it is in use."""
+        while (
+            self._callers.get(secret) is cached and trio.current_time() < cached.used + IDLE_SECONDS
+        ):
+            if trio.current_time() >= cached.fetched + KNOWN_SECONDS:
+                with suppress(CatalogError):
+                    await self._try_fetch(secret)
+            attempted.set()
+            due = cached.fetched + KNOWN_SECONDS
+            await trio.sleep_until(max(due, trio.current_time() + REFRESH_SECONDS))
+        attempted.set()
+        cached.refreshed = None
+
+    async def _try_fetch(self, secret: str) -> None:
+        try:
+            with trio.fail_after(REFRESH_SECONDS):
+                await self._fetch(secret)
+        except (Unavailable, trio.TooSlowError):
+            self._failing = True
+
+    async def _fetch(self, secret: str) -> Cached:
         request = ResolveToken(
             acl_token=secret, valid_in=self._datacenter, datacenter=self._primary
         )
         try:
-            with trio.fail_after(inf if known is None else REFRESH_SECONDS):
-                resolved = await self._ask(request)
+            resolved = await self._node.relay(request)
         except TokenNotFound:
-            self._callers.pop(secret, None)
+            self.saved.set(secret, None)
+            if (ended := self._callers.pop(secret, None)) is not None:
+                ended.has_ended = True
             raise
-        except (Unavailable, trio.TooSlowError):
-            if known is None:
-                raise
-            caller = known
-        else:
-            caller = Holder(resolved.token, permissions_of(resolved, self._default))
-        if len(self._callers) >= CALLERS_MAX:
-            self._callers.clear()
-        self._callers[secret] = trio.current_time() + KNOWN_SECONDS, caller
-        return caller
+        self._failing = False
+        self.saved.set(secret, resolved)
+        cached = self._keep(secret, resolved)
+        cached.fetched = trio.current_time()
+        return cached
+
+    def _keep(self, secret: str, resolved: ResolvedToken) -> Cached:
+        holder = Holder(resolved.token, permissions_of(resolved, self._default))
+        cached = self._callers.setdefault(secret, Cached(holder))
+        cached.holder = holder
+        if len(self._callers) > CALLERS_MAX:
+            del self._callers[next(iter(self._callers))]
+        return cached
 
     def watching(self, secret: str, ended: Callable[[], object]) -> AbstractContextManager[None]:  # noqa: ARG002
         """See `Resolver.watching`: the end of a token is noticed after `KNOWN_SECONDS`."""

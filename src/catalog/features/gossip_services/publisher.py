@@ -9,8 +9,8 @@ from typing import Final
 import trio
 
 import rumor
-from catalog import ProtocolError, dumps, evolve_unchecked
-from catalog.features.gossip_services.view import PREFIX, GossipView, Published
+from catalog import AgentConfig, ProtocolError, dumps, evolve_unchecked
+from catalog.features.gossip_services.view import PREFIX, GossipView, NodeChecks, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
 
@@ -18,20 +18,27 @@ log = logging.getLogger("catalog")
 
 TEXT_CHARS_MAX: Final = 128
 """The part of a check's output and notes that is published."""
+ID_BYTES_MAX: Final = 510
+"""With `PREFIX`, this is the longest key of a record."""
+OVERHEAD_BYTES: Final = 64
+"""Counted towards the limit for each service, and for each of its checks."""
 
 
 class RecordPublisher:
     """Keeps the records of this agent equal to its registrations with gossip replication."""
 
     def __init__(
-        self, local: LocalState, gossip: rumor.Agent, view: GossipView, *, serverless: bool
+        self, local: LocalState, gossip: rumor.Agent, view: GossipView, config: AgentConfig
     ) -> None:
-        self.serverless = serverless
+        self.serverless = config.serverless
+        self._bytes_max = config.gossip_services_bytes_max
         self._local = local
         self._gossip = gossip
         self._view = view
         self._names: dict[str, str] = {}
         """The names of the services that use gossip replication, by ID."""
+        self._sizes: dict[str, int] = {}
+        """The bytes that each of them counts towards the limit."""
         self._changed: dict[str, None] = {}
         self._failed: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
@@ -45,6 +52,11 @@ class RecordPublisher:
         if not self.serverless and service.replication != GOSSIP:
             return service
         self._view.check_allowed(service.name)
+        if len(service.id.encode()) > ID_BYTES_MAX:
+            raise ValueError(
+                f"the ID of service {service.name!r} is too large for gossip; nothing changed: "
+                f"use at most {ID_BYTES_MAX} bytes"
+            )
         return evolve_unchecked(service, replication=GOSSIP)
 
     async def publish(self, key: str) -> int | None:
@@ -58,9 +70,8 @@ class RecordPublisher:
         """
         name = self._names.get(key)
         if name is not None:
-            await self._write(key)
-        elif key == NODE:
-            await self._flush()
+            self._check_room(key)
+        await self._flush()
         if self.serverless or (name is not None and self._local.in_raft(key) is None):
             return self._view.indexes.get(("service", name or ""), 0)
         return None
@@ -76,52 +87,89 @@ class RecordPublisher:
         if (service := self._service(key)) is not None:
             self._names[key] = service.name
         if key in self._names or (key == NODE and self._names):
-            self._changed |= dict.fromkeys(self._names if key == NODE else (key,))
+            self._changed[key] = None
             self._wakeup.set()
         if self.serverless:
             self._local.changed.clear()
 
-    async def _flush(self) -> None:
-        keys, self._changed = self._changed | self._failed, {}
-        for key in keys:
-            try:
-                await self._write(key)
-            except ProtocolError as error:
-                if key not in self._failed:
-                    log.error("%s; it is withdrawn until there is room", error)  # noqa: TRY400
-                self._failed[key] = None
-                await self._put(key, None)  # the old record may say that it is healthy
+    def _check_room(self, key: str) -> None:
+        """Raise `ProtocolError` if a service has grown, and all of them exceed the limit."""
+        growth = self._size(key) - self._sizes.get(key, 0)
+        if growth > 0 and (total := sum(self._sizes.values()) + growth) > self._bytes_max:
+            raise ProtocolError(
+                f"service {key!r} is too large for gossip: this agent's services would take "
+                f"{total} bytes, and the limit is {self._bytes_max}; nothing changed: raise "
+                f"gossip_services_bytes_max, or shorten or deregister some"
+            )
 
-    async def _write(self, key: str) -> None:
+    def _size(self, key: str) -> int:
+        """Return the size of a service, without anything that changes while it runs."""
+        if (service := self._service(key)) is None:
+            return 0
+        size = OVERHEAD_BYTES + len(key) + len(dumps(_bare(service, terminating=False)))
+        for check_id, run in self._local.registrations[key].runs.items():
+            size += OVERHEAD_BYTES + len(check_id) + len(run.state.name)
+        return size
+
+    async def _flush(self) -> None:
+        keys = self._changed | self._failed
+        self._changed, failed, self._failed = {}, self._failed, {}
         try:
-            try:
-                await self._put(key, self._record(key, TEXT_CHARS_MAX))
-            except rumor.RecordsTooLarge:
-                await self._put(key, self._record(key, 0))
-        except rumor.RecordsTooLarge as error:
-            raise ProtocolError(f"service {key!r} is too large for gossip: {error}") from error
-        self._failed.pop(key, None)
-        if self._service(key) is None:
+            # The checks of the node come first: without them an instance would look healthy.
+            for key in dict.fromkeys((NODE, *keys) if keys else ()):
+                if not await self._write(key):
+                    if key not in failed:
+                        log.error("there is no room in gossip for %r", key or "the node's checks")
+                    self._failed[key] = None
+                    await self._put(key, None)  # the old record may say that it is healthy
+                keys.pop(key, None)
+        finally:
+            if keys:  # the caller was cancelled
+                self._changed |= keys
+                self._wakeup.set()
+
+    async def _write(self, key: str) -> bool:
+        """Publish a record, if need be without texts; return false if there is no room for it."""
+        if size := self._size(key):
+            self._sizes[key] = size
+        else:
+            self._sizes.pop(key, None)
             self._names.pop(key, None)
+        for chars in (TEXT_CHARS_MAX, 0):
+            with suppress(rumor.RecordsTooLarge):
+                await self._put(key, self._record(key, chars))
+                return True
+        return False
 
     async def _put(self, key: str, value: bytes | None) -> None:
         me = self._gossip.name
-        if self._gossip.records(PREFIX + key, owner=me).get(me, {}).get(PREFIX + key) != value:
-            with suppress(rumor.AgentClosed):  # it has left, and its records are gone
-                await self._gossip.publish(PREFIX + key, value)
-        self._view.refresh(me)
+        try:
+            if self._gossip.records(PREFIX + key, owner=me).get(me, {}).get(PREFIX + key) != value:
+                with suppress(rumor.AgentClosed):  # it has left, and its records are gone
+                    await self._gossip.publish(PREFIX + key, value)
+        finally:
+            self._view.refresh(me)
 
     def _service(self, key: str) -> Service | None:
         service = self._local.service(key)
         return service if service and (self.serverless or service.replication == GOSSIP) else None
 
     def _record(self, key: str, chars: int) -> bytes | None:
-        service, known = self._service(key), self._local.registrations
-        if service is None:
+        known = self._local.registrations
+        if key == NODE:
+            states = _states(known[NODE], chars)
+            return dumps(states, NodeChecks) if states else None
+        if (service := self._service(key)) is None:
             return None
-        # Defaults take no space; the reader restores the ID and the replication.
-        bare = evolve_unchecked(service, id=service.name, checks=(), replication=RAFT)
-        return dumps(Published(bare, _states(known[key], chars), _states(known[NODE], chars)))
+        bare = _bare(service, terminating=service.terminating)
+        return dumps(Published(bare, _states(known[key], chars)))
+
+
+def _bare(service: Service, *, terminating: bool) -> Service:
+    """Defaults take no space; the reader restores the ID and the replication."""
+    return evolve_unchecked(
+        service, id=service.name, checks=(), replication=RAFT, terminating=terminating
+    )
 
 
 def _states(registration: Registration, chars: int) -> tuple[CheckState, ...]:

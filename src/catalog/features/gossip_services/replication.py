@@ -27,16 +27,14 @@ class GossipReplication(Publishing):
 
     def publisher_for(self, local: LocalState) -> RecordPublisher:
         """See `Publishing.publisher_for`."""
-        return RecordPublisher(local, self._node.gossip, self._view, serverless=self._serverless)
+        return RecordPublisher(local, self._node.gossip, self._view, self._node.config)
 
     def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
         """Merge the gossip instances into the reads of this data centre."""
         node, view = self._node, self._view
         merged: Handler
         if kind in READS:
-            merged = MergedReads(
-                view, route, node.guard, node.nursery, serverless=self._serverless
-            ).read
+            merged = MergedReads(view, route, node).read
         elif kind is Overview:
             servers = None if self._serverless else route
             merged = MergedOverview(

@@ -1,15 +1,20 @@
 """The gossip instances of all living agents, as this agent knows them.
 
-Each instance is one `rumor` record of its agent, and disappears with that record. There is no log,
-so the index of a change is the time at which this agent applied it, in microseconds since 1970. It
-grows across restarts, and is similar on all agents.
+Each instance is one `rumor` record of its agent, and disappears with that record. One more record
+has the checks of the agent's node.
+
+There is no log, so an index has two parts. Its high bits are the time at which this agent applied
+the last change: they make it grow, also across restarts. Its low bits are a fingerprint of the
+values: they are equal on all agents that know the same, so a reader can wait at any of them.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from hashlib import blake2b
 from time import time_ns
 from typing import TYPE_CHECKING, Final, TypeAlias
 
@@ -31,7 +36,14 @@ Topic: TypeAlias = tuple[str, str]
 """A kind of value and its name; an empty name stands for all values of this kind."""
 
 PREFIX: Final = "s/"
-"""The key of an instance's record is this prefix and the service's ID."""
+"""The key of an instance's record is this prefix and the service's ID. The prefix alone is the
+key of the node's checks."""
+FINGERPRINTS: Final = 2**18
+"""Two indexes stand for the same values if they differ by a multiple of this number."""
+TICK_NANOSECONDS: Final = 125_000_000
+"""The unit of the time in an index. So indexes stay below 2**53, which JavaScript can count."""
+CATCH_UP_SECONDS: Final = 0.25
+"""The time in which the records of the other agents follow the first contact."""
 VACANT_MAX: Final = 10_000
 """Services without instances that are still known as gossip services."""
 
@@ -49,7 +61,10 @@ class Published:
 
     service: Service
     checks: tuple[CheckState, ...] = ()
-    node_checks: tuple[CheckState, ...] = ()
+
+
+NodeChecks: TypeAlias = tuple[CheckState, ...]
+"""The value of the record with the checks of a node."""
 
 
 class GossipView:
@@ -64,8 +79,21 @@ class GossipView:
         self._agents = agents
         self._by_node: dict[str, dict[str, tuple[bytes, Instance | None]]] = {}
         """The records of each agent; invalid ones have no instance."""
+        self._node_checks: dict[str, bytes] = {}
+        self._members = 0
+        """The fingerprint of the living agents; it is kept only in a cluster without servers."""
+        self._caught_up = False
         self._vacant: dict[str, None] = {}
         self._waiting: dict[Topic, dict[trio.CancelScope, None]] = {}
+
+    @property
+    def partial(self) -> bool:
+        """True until an agent that started alone has heard from the others that it knows of."""
+        return self._agents.missed_others and not self._caught_up and not self._config.server
+
+    def index(self, topic: Topic) -> int:
+        """Return the index of a topic, also if it has never had a value."""
+        return self.indexes.get(topic, FINGERPRINTS)
 
     def check_allowed(self, name: str) -> None:
         """Raise `ValueError` unless a service of this name may use gossip replication."""
@@ -104,25 +132,44 @@ class GossipView:
     async def run(self) -> None:
         """Follow the records until cancelled."""
         self.refresh_all()  # at once, because the first reads may already be waiting
-        async with self._gossip.subscribe() as events:
+        async with self._gossip.subscribe() as events, trio.open_nursery() as nursery:
+            nursery.start_soon(self._catch_up)
             self.refresh_all()
             async for event in events:
                 if isinstance(event, rumor.RecordChanged):
                     self.refresh(event.owner)
                 elif isinstance(event, rumor.EventsLost):
                     self.refresh_all()
-                elif self._config.serverless and isinstance(event, MEMBERSHIP):
-                    self._agents.read()
-                    self._touch()
+                elif isinstance(event, MEMBERSHIP):
+                    self._refresh_members()
+
+    async def _catch_up(self) -> None:
+        if self.partial:
+            while len(self._agents.known) == 1:
+                await self._agents.wait_change()
+            await trio.sleep(CATCH_UP_SECONDS)
+            self._caught_up = True
+            self.touch({topic: 0 for topic in self._waiting if topic in self.indexes})
 
     def refresh_all(self) -> None:
         """Read the records of all agents again."""
+        self._refresh_members()
         for owner in (*self._by_node, *self._gossip.records(PREFIX)):
             self.refresh(owner)
 
+    def _refresh_members(self) -> None:
+        if self._config.serverless:
+            self._agents.read()
+            known = self._agents.known.values()
+            before = self._members
+            self._members = _fingerprint([(one.name, one.address, one.alive) for one in known])
+            self.touch({EVERYTHING: self._members - before})
+
     def refresh(self, owner: str) -> None:
         """Read the records of one agent again."""
-        records = self._gossip.records(PREFIX, owner=owner).get(owner, {})
+        records = dict(self._gossip.records(PREFIX, owner=owner).get(owner, {}))
+        checks = records.pop(PREFIX, b"")
+        has_new_checks = checks != self._node_checks.pop(owner, b"")
         held = self._by_node.setdefault(owner, {})
         node = self._node(owner) if records else None
         for key in {**held, **records}:
@@ -130,10 +177,12 @@ class GossipView:
             if key not in records:
                 del held[key]
                 self._replace(old, None)
-            elif data != records[key] or (old is not None and old.node != node):
-                new = None if node is None else self._decode(node, key, records[key])
+            elif data != records[key] or has_new_checks or (old is not None and old.node != node):
+                new = None if node is None else self._decode(node, key, records[key], checks)
                 held[key] = records[key], self._replace(old, new)
-        if not held:
+        if held:
+            self._node_checks[owner] = checks
+        else:
             del self._by_node[owner]
 
     def _node(self, name: str) -> Node | None:
@@ -143,27 +192,36 @@ class GossipView:
         except (KeyError, TypeError, ValueError):
             return None  # its metadata is not that of an agent
 
-    def _decode(self, node: Node, key: str, data: bytes) -> Instance | None:
+    def _decode(self, node: Node, key: str, data: bytes, checks: bytes) -> Instance | None:
         try:
+            node_checks = loads(checks, NodeChecks, validate=True) if checks else ()
             one = loads(data, Published, validate=True)
             self.check_allowed(one.service.name)
         except ValueError as error:
             log.warning("ignoring the record %r of agent %r: %s", key, node.name, error)
             return None
         service = evolve_unchecked(one.service, id=key.removeprefix(PREFIX), replication=GOSSIP)
-        return Instance(node, service, ALIVE, one.checks, 0, 0, one.node_checks)
+        return Instance(node, service, ALIVE, one.checks, 0, 0, node_checks)
 
     def _replace(self, old: Instance | None, new: Instance | None) -> Instance | None:
         """Store an instance in place of another one; return it with its indexes."""
         names = [one.service.name for one in (old, new) if one is not None]
         if not names:
             return None
-        topics: list[Topic] = [("service", name) for name in names]
-        if (old and old.service) != (new and new.service):
-            topics.append(SERVICES)
+        changes: Counter[Topic] = Counter()
+        for one, sign in ((old, -1), (new, 1)):
+            if one is not None:
+                service = evolve_unchecked(one.service, create_index=0, modify_index=0)
+                definition = sign * _fingerprint(one.node, service)
+                whole = sign * _fingerprint(one.node, service, one.checks, one.node_checks)
+                changes.update({("service", service.name): whole, EVERYTHING: whole})
+                changes[SERVICES] += definition
+        if not changes[SERVICES]:
+            del changes[SERVICES]
         if names[-1] not in self.by_name:
-            topics.append(NAMES)
-        index = self._touch(*topics)
+            changes[NAMES] = _fingerprint(names[-1])
+        self.touch(changes)
+        index = self.indexes["service", names[-1]]
         if old is not None:
             del self.by_name[names[0]][old.key]
         if new is not None:
@@ -179,10 +237,17 @@ class GossipView:
             del self._vacant[oldest], self.by_name[oldest], self.indexes["service", oldest]
         return new
 
-    def _touch(self, *topics: Topic) -> int:
-        index = max(self.indexes.get(EVERYTHING, 0) + 1, time_ns() // 1000)
-        for topic in (EVERYTHING, *topics):
-            self.indexes[topic] = index
+    def touch(self, changes: Mapping[Topic, int]) -> None:
+        """Raise the indexes of topics, add to their fingerprints, and wake their readers."""
+        now = time_ns() // TICK_NANOSECONDS
+        for topic, change in changes.items():
+            ticks, fingerprint = divmod(self.index(topic), FINGERPRINTS)
+            fingerprint = (fingerprint + change) % FINGERPRINTS
+            self.indexes[topic] = max(ticks + 1, now) * FINGERPRINTS + fingerprint
             for scope in self._waiting.get(topic, ()):
                 scope.cancel()
-        return index
+
+
+def _fingerprint(*values: object) -> int:
+    """Return a number that is the same on all agents for equal values."""
+    return int.from_bytes(blake2b(ascii(values).encode(), digest_size=8).digest())

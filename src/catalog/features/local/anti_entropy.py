@@ -31,7 +31,6 @@ from catalog import (
     Reply,
     answers,
 )
-from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
 from catalog.features.local.persistence import RegistrationFiles
@@ -53,10 +52,11 @@ from catalog.features.local.requests import (
 )
 from catalog.features.local.saver import Saver
 from catalog.features.local.sync_interval import SyncInterval
+from catalog.features.local.tokens import TokenWriter
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.limits import is_host_name
 from catalog.features.services.queries import GetNode
-from catalog.features.services.values import RAFT, Node, NodeView, Service
+from catalog.features.services.values import Node, NodeView, Service
 
 if TYPE_CHECKING:
     from catalog import KnownAgents
@@ -102,6 +102,7 @@ class AntiEntropy:
     ) -> None:
         self.local = LocalState(node)
         self._ask = ask
+        self._tokens = TokenWriter(ask, self.local)
         self._pace = SyncInterval(interval, random)
         self._disk = Saver(self.local, files)
         self._agents = agents
@@ -159,7 +160,8 @@ class AntiEntropy:
             self._read_again = True  # the catalog's entry may have changed
         self._define(request)
         try:
-            return await self._publish(service.id)
+            with self._tokens.registering(service.id):
+                return await self._publish(service.id)
         except (Refused, ProtocolError, PermissionDenied):
             if local.service(service.id) == service:
                 local.registrations[service.id].claims.pop(request.owner, None)
@@ -190,6 +192,7 @@ class AntiEntropy:
     @answers(Deregister)
     async def deregister(self, request: Deregister) -> int:
         """Deregister a service, unless the request is that of one owner and another one is left."""
+        self._tokens.note(request.service_id, request)
         known = self.local.registrations.get(request.service_id)
         if known is not None and request.owner:
             self._end_claim(request.service_id, request.owner)
@@ -221,12 +224,14 @@ class AntiEntropy:
     @answers(Drain)
     async def drain(self, request: Drain) -> int:
         """Start or stop draining a service."""
+        self._tokens.note(request.service_id, request)
         self.local.drain(request.service_id, terminating=request.terminating)
         return await self._publish(request.service_id)
 
     @answers(RegisterLocalCheck)
     async def register_check(self, request: RegisterLocalCheck) -> int:
         """Register a check of the node or of a service."""
+        self._tokens.note(request.service_id, request)
         self.local.register_check(request.check, request.service_id, now=trio.current_time())
         try:
             return await self._publish(request.service_id)
@@ -242,6 +247,7 @@ class AntiEntropy:
     @answers(Maintain)
     async def maintain(self, request: Maintain) -> int:
         """Start or end the maintenance of a service or of the node."""
+        self._tokens.note(request.service_id, request)
         self.local.maintain(request.service_id, request.reason if request.enable else None)
         return await self._publish(request.service_id)
 
@@ -272,6 +278,7 @@ class AntiEntropy:
         """Take a report to one TTL check; raise `NotRegistered` if it does not exist."""
         if not isinstance(self.local.run(request.check_id).check, TtlCheck):
             raise NotRegistered(f"check {request.check_id!r} is not a TTL check; nothing changed")
+        self._tokens.note(self.local.owner(request.check_id), request)
         self.report(request.check_id, request.status, request.output)
 
     @answers(Heartbeat)
@@ -283,6 +290,7 @@ class AntiEntropy:
                 f"service {request.service_id!r} has no TTL check that could take a heartbeat; "
                 f"nothing changed"
             )
+        self._tokens.note(request.service_id, request)
         for check_id in checks:
             self.report(check_id, request.status, request.output)
 
@@ -359,9 +367,13 @@ class AntiEntropy:
             known = agents.servers.keys()
             await agents.wait_change()
             if agents.servers.keys() - known:
-                soon = trio.current_time() + self._pace.after_server(self._agents())
-                self._compare_at = min(self._compare_at, soon)
-                self._wakeup.set()
+                self.compare_soon()
+
+    def compare_soon(self) -> None:
+        """Compare everything within a few seconds; the agents spread over this time."""
+        soon = trio.current_time() + self._pace.after_server(self._agents())
+        self._compare_at = min(self._compare_at, soon)
+        self._wakeup.set()
 
     async def clear(self) -> None:
         """Remove this node's services from the catalog; they stay on the agent's disk."""
@@ -463,7 +475,7 @@ class AntiEntropy:
         changed, local.changed = local.changed, {}
         try:
             if stored is None:
-                reply = await self._ask(GetNode(local.node.name, replication=RAFT))
+                reply = await self._tokens.read()
                 self._index, stored = reply.index, stored_of(reply.value, local.node.role)
                 unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
                 found = dict.fromkeys((*local.registrations, *(stored or ())))
@@ -501,9 +513,7 @@ class AntiEntropy:
 
     async def _submit(self, changes: Sequence[Change]) -> dict[str, CatalogError]:
         """Write commands; return the errors by registration."""
-        known = self.local.registrations
-        tokens = {key: known[key].token for key, _ in changes if key in known}
-        index, errors = await write_batches(self._ask, changes, tokens)
+        index, errors = await self._tokens.write(changes)
         self._index = max(self._index, index)
         for key in errors.keys() - self._errors.keys():
             log.warning("the catalog does not have %r: %s", key or "the node", errors[key])

@@ -22,7 +22,7 @@ from catalog.features.local.registrations import NODE, LocalState
 from catalog.features.local.requests import Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
-from catalog.features.services.reconcile import node_of
+from catalog.features.services.reconcile import RESTORED, node_of
 
 if TYPE_CHECKING:
     from catalog import RunningNode
@@ -84,6 +84,10 @@ class Registrar(Registrations):
             nursery.start_soon(self.anti_entropy.run)
             nursery.start_soon(self.anti_entropy.follow, node.agents)
             nursery.start_soon(checks.run)
+            async with node.gossip.subscribe() as events:
+                async for event in events:
+                    if getattr(event, "key", "") == RESTORED:
+                        self.anti_entropy.compare_soon()
 
     async def leave(self) -> None:
         """Remove this node's services from the catalog."""

@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import inf
 from random import Random
 from typing import Final
 
 import trio
+from attrs import evolve
 
-from catalog import Ask, CatalogError, Consistency, Transport
-from catalog.features.services.queries import GossipServices, Lookup
+from catalog import Ask, CatalogError, Consistency, Reply, Transport, Unavailable
+from catalog.features.services.queries import GossipServices, Lookup, answer_of
 from catalog.features.services.subscription import Subscription
-from catalog.features.services.values import RAFT
+from catalog.features.services.values import GOSSIP, RAFT, View
 
 LOOKUP_SECONDS: Final = 5.0
 """The longest wait of a blocking lookup; its result shows that there is contact."""
@@ -87,6 +89,8 @@ class MixedSubscription(Subscription):
         self._names = names
         self._merged = False
         """True once the copy has the index of a lookup, which is not an index of the log."""
+        self._is_partial = False
+        """See `Reply.partial`; of the last lookup."""
 
     async def _request(self, after: int | None, wait: float) -> None:
         from_servers = partial(super()._request, after, wait)
@@ -96,12 +100,23 @@ class MixedSubscription(Subscription):
     async def _look_up(self, after: int | None, wait: float) -> None:
         asked = trio.current_time()
         consistency = Consistency.DEFAULT if after is None else Consistency.STALE
-        reply = await self._names.ask(
-            Lookup(self.name, healthy=False, consistency=consistency, after=after, wait=wait)
-        )
-        instances = reply.value.instances
-        if reply.cached and self._copy.index:  # no server has answered, so its instances stay
+        lookup = Lookup(self.name, healthy=False, consistency=consistency, after=after, wait=wait)
+        try:
+            reply = await self._names.ask(lookup)
+        except Unavailable:
+            if any(one.service.replication == GOSSIP for one in self._copy.rows):
+                # The agent knows without any server whether these are still there.
+                local = await self._names.ask(Lookup(self.name, healthy=False, replication=GOSSIP))
+                self._take_lookup(evolve(local, cached=not local.partial), asked, inf)
+            raise
+        self._take_lookup(reply, asked + wait, reply.age)
+
+    def _take_lookup(self, reply: Reply[View], sent: float, age: float) -> None:
+        instances = answer_of(reply).instances
+        if self.known and reply.cached:  # no server has answered, so its instances stay
             kept = (one for one in self._copy.rows if one.service.replication == RAFT)
             instances = (*kept, *(one for one in instances if one.service.replication != RAFT))
-        self._merged = True
-        self._report(self._copy.replace(instances, reply.value.index), asked + wait, reply.age)
+        elif self.known and reply.partial and not self._is_partial:
+            raise Unavailable("the agent has started again, and knows only its own instances")
+        self._merged, self._is_partial = True, reply.partial
+        self._report(self._copy.replace(instances, reply.value.index), sent, age)

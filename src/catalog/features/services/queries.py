@@ -10,10 +10,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from attrs import field, frozen
 from attrs.validators import in_, instance_of, optional
 
-from catalog import FILTERED, Answerer, Query, evolve_unchecked, request
+from catalog import FILTERED, Answerer, PermissionDenied, Query, Reply, evolve_unchecked, request
 from catalog.features.services.checks import Status
 from catalog.features.services.table import NODES, SERVICE_TABLE, has_meta
-from catalog.features.services.values import REPLICATIONS, Instance, NodeCheck, NodeView, View
+from catalog.features.services.values import (
+    REPLICATIONS,
+    Answer,
+    Instance,
+    NodeCheck,
+    NodeView,
+    View,
+)
 from catalog.limits import check_name, check_optional_name, mapping_field, seconds
 
 if TYPE_CHECKING:
@@ -67,6 +74,18 @@ class Lookup(ServiceQuery[View]):
                 view, instances=arranged(db, view.instances, self.node_meta, self.near)
             )
         return view
+
+
+def answer_of(reply: Reply[View]) -> Answer:
+    """Return the result of a lookup; raise `PermissionDenied` if all of it is hidden."""
+    view = reply.value
+    if reply.filtered and not view.instances:
+        raise PermissionDenied(
+            f"Permission denied: the token may not read the instances of {view.name!r}; it needs "
+            f"'service:read' on this name, and 'node:read' on their nodes"
+        )
+    partial = reply.partial or reply.filtered
+    return Answer(reply.index, view.name, view.instances, reply.age, reply.cached, partial)
 
 
 @request(needs=FILTERED)

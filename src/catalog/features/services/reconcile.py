@@ -41,6 +41,8 @@ FAILED = CheckState(GOSSIP_CHECK, Status.CRITICAL, "Agent not live or unreachabl
 
 SERVERS: Final = "consul"
 """The name of the service whose instances are the servers, and the ID of each instance."""
+RESTORED: Final = "restored"
+"""The key of the gossip record by which a leader announces that it has restored a snapshot."""
 
 
 @frozen

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import trio
 
+import quorum
+import rumor
 from catalog import Command, Part, batches
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.protection import EvictionGuard
-from catalog.features.services.reconcile import MemberView, node_of, reconcile
-from catalog.features.services.table import SERVICE_TABLE
+from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
+from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import NodeView
 
 if TYPE_CHECKING:
@@ -40,7 +43,21 @@ class Reconciler(Part):
 
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
-        await self._server.while_leading(self._reconcile)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._repair_after_restores)
+            await self._server.while_leading(self._reconcile)
+
+    async def _repair_after_restores(self) -> None:
+        """A backup has instances that have died since, and lacks new ones: correct that at once."""
+        server, db = self._server, self._server.db
+        while True:
+            restored = db.restored
+            while db.restored == restored:  # a restore wakes the readers of all topics
+                await db.wait_change(SERVICE_TABLE.topic(BY_SERVICE, SERVERS))
+            if server.raft.is_leader:
+                with suppress(quorum.QuorumError, rumor.AgentClosed):  # the intervals remain
+                    await server.node.gossip.publish(RESTORED, str(db.applied).encode())
+                    await self._reconcile()
 
     async def _reconcile(self) -> float:
         await self._server.barrier()

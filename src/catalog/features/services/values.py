@@ -327,9 +327,11 @@ class View:
         return View(self.index, self.name, tuple(instances))
 
     def visible_to(self, caller: Caller) -> View:
-        """See `Caller.visible`."""
+        """See `Caller.visible`. Nobody may take a missing permission for a missing service."""
         if caller.reads_all("node", "service"):
             return self
+        caller.disclose()
+        caller.may_read("service", self.name)  # so `filtered` does not show whether it exists
         return evolve_unchecked(self, instances=caller.visible(self.instances))
 
 
@@ -351,3 +353,6 @@ class Answer(View):
     """Seconds since the server's replica was last known to be current; 0: it is current."""
     cached: bool = False
     """True if the agent answered from its cache."""
+    partial: bool = False
+    """True if there may be more instances: the token may not read them, or the agent could not ask
+    all sources. Such an answer is never empty."""

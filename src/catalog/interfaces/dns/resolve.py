@@ -7,7 +7,8 @@ terminating are left out.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterable, Sequence
+from contextlib import aclosing, suppress
 from hashlib import blake2b
 from math import inf
 from random import Random
@@ -17,12 +18,19 @@ import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, Consistency
+from catalog import Catalog, Consistency, PermissionDenied, Unavailable
 from catalog.cluster.requests import MemberHealth, Members, Role
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.services.checks import Status
-from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
-from catalog.features.services.values import Instance, NodeView
+from catalog.features.services.queries import (
+    GetNode,
+    GossipServices,
+    Lookup,
+    Nodes,
+    Services,
+    answer_of,
+)
+from catalog.features.services.values import GOSSIP, Answer, Instance, NodeView
 from catalog.interfaces.dns.names import (
     AddressName,
     Apex,
@@ -91,22 +99,39 @@ class Spellings:
     def __init__(self, read: Callable[[], Awaitable[Iterable[str]]]) -> None:
         self._read = read
         self._names: dict[str, str] = {}
-        """The names by their lower-case form."""
+        """The names by themselves, and by their lower-case form."""
         self._expires = -inf
         self._reading = trio.Lock()
 
     async def find(self, name: str, ask: Callable[[str], Awaitable[T | None]]) -> T | None:
         """Return what `ask` finds for a name, in the first spelling for which it finds anything."""
+        denied = None
+        async with aclosing(self._of(name)) as spellings:
+            async for spelling in spellings:
+                try:
+                    if (found := await ask(spelling)) is not None:
+                        return found
+                except PermissionDenied as error:
+                    denied = error  # the token may read another spelling
+        if denied is not None:
+            raise denied
+        return None
+
+    async def _of(self, name: str) -> AsyncGenerator[str]:
         for spelling in dict.fromkeys((name, name.lower())):
-            found = await ask(spelling)
-            if found is not None:
-                return found
-        async with self._reading:
-            if trio.current_time() >= self._expires:
-                self._names = {one.lower(): one for one in await self._read()}
-                self._expires = trio.current_time() + SPELLINGS_SECONDS
-        known = self._names.get(name.lower())
-        return None if known in (None, name, name.lower()) else await ask(known)
+            yield spelling
+        if (known := await self.known(name)) not in (name, name.lower()):
+            yield known
+
+    async def known(self, name: str) -> str:
+        """Return the spelling in the list of names; the given one if that is there, or none is."""
+        if trio.current_time() >= self._expires:
+            async with self._reading:
+                if trio.current_time() >= self._expires:
+                    names = {one: one for one in await self._read()}
+                    self._names = {one.lower(): one for one in names} | names
+                    self._expires = trio.current_time() + SPELLINGS_SECONDS
+        return self._names.get(name) or self._names.get(name.lower(), name)
 
 
 class ReverseIndex:
@@ -142,8 +167,15 @@ class Resolver:
     """Finds the records of names in one data centre."""
 
     def __init__(
-        self, catalog: Catalog, zone: Zone, settings: DnsSettings, *, random: Random
+        self,
+        catalog: Catalog,
+        zone: Zone,
+        settings: DnsSettings,
+        *,
+        random: Random,
+        is_remote: bool = False,
     ) -> None:
+        self._is_remote = is_remote
         self._catalog = catalog
         self._zone = zone
         self._settings = settings
@@ -151,6 +183,8 @@ class Resolver:
         self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
         self._prepared: dict[Hashable, Prepared] = {}
         self._services = Spellings(self._service_names)
+        self._gossip_services = Spellings(self._gossip_names)
+        """They are asked first, because any other spelling needs a server."""
         self._nodes = Spellings(self._node_names)
         self._reverse = ReverseIndex(catalog)
         self._others: dict[str, Resolver] = {}
@@ -171,10 +205,14 @@ class Resolver:
             evolve(self._zone, datacenter=datacenter),
             self._settings,
             random=self._random,
+            is_remote=True,
         )
 
     async def _service_names(self) -> Iterable[str]:
         return (await self._catalog.ask(Services(consistency=Consistency.STALE))).value
+
+    async def _gossip_names(self) -> Iterable[str]:
+        return (await self._catalog.ask(GossipServices())).value or ()
 
     async def _node_names(self) -> Iterable[str]:
         request = Nodes(instances=False, consistency=Consistency.STALE)
@@ -227,24 +265,34 @@ class Resolver:
         return self._zone.servers(servers)
 
     async def _node(self, name: str) -> NodeView | None:
+        """Find a node; one with gossip instances needs no server, since SRV records point to it."""
+        if not self._is_remote:
+            with suppress(Unavailable):
+                if view := (await self._catalog.ask(GetNode(name, replication=GOSSIP))).value:
+                    return view
         return (await self._catalog.ask(GetNode(name, consistency=Consistency.STALE))).value
 
-    async def _instances(self, name: str) -> tuple[Instance, ...] | None:
+    async def _instances(self, name: str) -> Answer | None:
         request = Lookup(name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age)
-        return (await self._catalog.ask(request)).value.instances or None
+        answer = answer_of(await self._catalog.ask(request))
+        return answer if answer.instances else None
 
     async def _service(
         self, name: str, tag: str | None, kind: RdataType, client: str
     ) -> Found | None:
-        instances = await self._services.find(name, self._instances)
-        if instances is None:
+        spelling = name if self._is_remote else await self._gossip_services.known(name)
+        answer = await self._services.find(spelling, self._instances)
+        if answer is None:
             return None
+        instances = answer.instances
         prepared = self._prepare(
             ServiceName(instances[0].service.name, tag and tag.lower()),
             instances,
             (self._zone, kind, self._settings.service_ttl),
             lambda one: self._is_fit(one) and (tag is None or _has_tag(one, tag)),
         )
+        if answer.partial and not prepared.fit:
+            raise Unavailable("none of the known instances is usable, and there may be others")
         return prepared.selection(client) if prepared.fit else None
 
     def _prepare(

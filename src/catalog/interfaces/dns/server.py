@@ -25,8 +25,16 @@ from catalog import CALLER_ADDRESS, Catalog
 from catalog.cluster.requests import Members, Role
 from catalog.config.agent import Address, format_address, parse_address
 from catalog.errors import CatalogError, NoServers, StartError
+from catalog.features.services.queries import GossipServices
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
-from catalog.interfaces.dns.names import ForeignName, Meaning, QueryName, ReverseName, parse_name
+from catalog.interfaces.dns.names import (
+    ForeignName,
+    Meaning,
+    QueryName,
+    ReverseName,
+    ServiceName,
+    parse_name,
+)
 from catalog.interfaces.dns.records import Message, Record, to_wire
 from catalog.interfaces.dns.replies import (
     TCP_BYTES_MAX,
@@ -172,6 +180,10 @@ class DnsServer:
 
         async def check_servers() -> None:
             await trio.sleep(GRACE_SECONDS)
+            local = (await self._catalog.ask(GossipServices())).value
+            name = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
+            if local is None or name in map(str.lower, local):
+                return  # the name needs no server
             members = await self._catalog.ask(Members())
             if not any(one.role is Role.SERVER and one.health.alive for one in members):
                 raise NoServers("no server is alive")

@@ -31,6 +31,11 @@ do not all return together. Consul uses the same number."""
 
 async def read(call: Call, request: Query[T]) -> tuple[T, dict[str, str]]:
     """Return the result of a read, and the headers for its response."""
+    reply, headers = await _read(call, request)
+    return reply.value, headers
+
+
+async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]]:
     options = call.options
     wanted: Query[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
@@ -53,12 +58,13 @@ async def read(call: Call, request: Query[T]) -> tuple[T, dict[str, str]]:
         last_contact=reply.age,
         effective="stale" if options.stale else "consistent" if options.consistent else "leader",
     )
-    if reply.filtered and options.token:  # others must not learn that there is more
+    # Without a token, only a lookup says that there is more: an empty one misleads its reader.
+    if reply.filtered and (options.token or isinstance(request, Lookup)):
         headers["X-Consul-Results-Filtered-By-ACLs"] = "true"
     if options.cached:
         hit = "HIT" if reply.cached else "MISS"
         headers |= {"X-Cache": hit, "Age": str(round(reply.age) if reply.cached else 0)}
-    return reply.value, headers
+    return reply, headers
 
 
 async def respond_list(
@@ -74,9 +80,11 @@ async def respond_list(
 
     """
     passes = filter_of(call, fields)  # first: an invalid filter must not wait for news
-    value, headers = await read(call, request)
+    reply, headers = await _read(call, request)
+    if reply.partial and not any(filter(passes, objects(reply.value))):
+        raise HttpError(500, "this agent knows only a part of the result, of which nothing matches")
     return await json_list(
-        objects(value), passes=passes, headers=headers, pretty=call.options.pretty
+        objects(reply.value), passes=passes, headers=headers, pretty=call.options.pretty
     )
 
 

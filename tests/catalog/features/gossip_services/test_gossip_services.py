@@ -96,9 +96,9 @@ async def test_keys_sessions_and_locks_say_that_they_need_servers(pair):
         assert ["dc1"] == [one.name for one in await ann.ask(Datacenters())]
 
 
-async def test_a_service_that_does_not_fit_is_refused(pair):
+async def test_a_service_that_does_not_fit_is_refused(agents):
     """The earlier registration stays."""
-    ann, _ = pair
+    ann = await agents.start("ann", serverless=True, gossip_services_bytes_max=16_384)
     await ann.register(web("one"))
     with pytest.raises(ValueError, match="too large for gossip"):
         await ann.register(web("one", meta={f"k{n}": "v" * 500 for n in range(40)}))

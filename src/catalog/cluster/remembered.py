@@ -1,0 +1,88 @@
+"""The members that an agent remembers on its disk, for a restart while no seed answers."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+import trio
+from attrs import frozen
+
+import rumor
+from catalog.cluster.members import KnownAgents
+from catalog.cluster.requests import MemberHealth
+from catalog.config.agent import AgentConfig, format_address, parse_address
+from catalog.config.saved_files import SavedFile
+from catalog.errors import StartError
+
+log = logging.getLogger("catalog")
+
+FILE: Final = "members.json"
+MEMBERS_MAX: Final = 32
+"""The members that are remembered. One that answers is enough, and it knows all others."""
+REJOIN_SECONDS: Final = 2.0
+"""The pause between two attempts to reach them, and the time that a start waits for the first."""
+
+
+@frozen
+class Saved:
+    """The content of the file."""
+
+    pool: str
+    """The name of the gossip pool."""
+    addresses: dict[str, str]
+    """`host:port` by the name of the member."""
+
+
+class RememberedMembers:
+    """Some other members of this agent's pool; none if it has no data directory."""
+
+    def __init__(self, config: AgentConfig) -> None:
+        self._config = config
+        self._file = SavedFile(config.data_dir, FILE, Saved, "delete it")
+        self.addresses: dict[str, rumor.Address] = {}
+        with suppress(StartError, ValueError):  # it is only a hint
+            if (saved := self._file.load()) is not None and saved.pool == config.pool:
+                self.addresses = {name: parse_address(one) for name, one in saved.addresses.items()}
+
+    async def run(
+        self,
+        gossip: rumor.Agent,
+        agents: KnownAgents,
+        *,
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
+    ) -> None:
+        """Contact them while the agent is alone, then keep the file current until cancelled."""
+        await self._rejoin(gossip)
+        task_status.started()
+        while self.addresses and len(gossip.members) == 1:
+            await trio.sleep(REJOIN_SECONDS)
+            await self._rejoin(gossip)
+        while self._file.directory is not None:
+            agents.read()
+            if (chosen := self._choose(agents)) == self.addresses:
+                await agents.wait_change()
+                continue
+            self.addresses = chosen
+            saved = Saved(self._config.pool, {n: format_address(a) for n, a in chosen.items()})
+            try:
+                await trio.to_thread.run_sync(self._file.save, saved)
+            except OSError as error:
+                log.warning("%s cannot be written: %s", self._file, error)
+
+    async def _rejoin(self, gossip: rumor.Agent) -> None:
+        if self.addresses and len(gossip.members) == 1:
+            with trio.move_on_after(REJOIN_SECONDS), suppress(rumor.JoinFailed, rumor.AgentClosed):
+                await gossip.rejoin(self.addresses)
+
+    def _choose(self, agents: KnownAgents) -> dict[str, rumor.Address]:
+        """Prefer living members, and those that were chosen before, so that writes are rare."""
+        others = [
+            one
+            for one in agents.known.values()
+            if one.name != self._config.name and one.health is not MemberHealth.LEFT
+        ]
+        others.sort(key=lambda one: (not one.alive, one.name not in self.addresses))
+        return {one.name: one.address for one in islice(others, MEMBERS_MAX)}
