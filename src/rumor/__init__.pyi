@@ -2,6 +2,8 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from rumor.config import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
+from rumor.config import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.config import Config as Config
 from rumor.core.effects import Conflicted as Conflicted
 from rumor.core.effects import Failed as Failed
@@ -19,8 +21,6 @@ from rumor.core.messages import Address as Address
 from rumor.core.messages import Health as Health
 from rumor.core.messages import Name as Name
 from rumor.core.messages import UserEvent as UserEvent
-from rumor.core.record_set import RECORDS_BYTES_CEILING as RECORDS_BYTES_CEILING
-from rumor.core.record_set import RECORDS_BYTES_MAX as RECORDS_BYTES_MAX
 from rumor.errors import AgentClosed as AgentClosed
 from rumor.errors import ConfigError as ConfigError
 from rumor.errors import EventTooLarge as EventTooLarge

@@ -14,8 +14,13 @@ from typing import Self
 
 from attrs import Attribute, evolve, fields, frozen
 
-from rumor.core.record_set import RECORDS_BYTES_CEILING, RECORDS_BYTES_MAX
 from rumor.errors import ConfigError
+
+RECORDS_BYTES_MAX = 16_384
+"""The default limit for all records of one member."""
+
+RECORDS_BYTES_CEILING = 2 * 1024 * 1024
+"""The highest limit that a member may have. Copies may be this large, so limits may differ."""
 
 ENVELOPE_BYTES_MAX = 80
 """Bytes that the wire format adds to a datagram: version, label and lengths."""

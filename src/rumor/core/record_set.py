@@ -14,11 +14,7 @@ from typing import TypeAlias
 
 from attrs import define, field, frozen
 
-RECORDS_BYTES_MAX = 16_384
-"""The default limit for all records of one member; see :func:`record_size`."""
-
-RECORDS_BYTES_CEILING = 2 * 1024 * 1024
-"""The highest limit that a member may have. Copies may be this large, so limits may differ."""
+from rumor.config import RECORDS_BYTES_CEILING
 
 KEY_BYTES_MAX = 512
 """Limit for the key of a record."""

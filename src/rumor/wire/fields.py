@@ -15,6 +15,7 @@ from math import isfinite
 from operator import call
 from typing import Any, Final, TypeAlias, TypeVar
 
+from rumor.config import RECORDS_BYTES_CEILING
 from rumor.core.messages import (
     ANSWER_BYTES_MAX,
     COORDINATE_DIMENSIONS,
@@ -60,7 +61,6 @@ from rumor.core.messages import (
 )
 from rumor.core.record_set import (
     KEY_BYTES_MAX,
-    RECORDS_BYTES_CEILING,
     RecordChange,
     RecordDelta,
     RecordVersion,

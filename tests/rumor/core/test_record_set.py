@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from rumor.core.record_set import RECORDS_BYTES_CEILING, RecordChange, RecordDelta, RecordSet
+from rumor.config import RECORDS_BYTES_CEILING
+from rumor.core.record_set import RecordChange, RecordDelta, RecordSet
 
 CHANGES = [
     RecordChange("a", 0, version, key, value)
