@@ -95,6 +95,31 @@ with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PRO
     assert "10.0.1.1:8000\n()\n" == run("-c", program)
 
 
+def test_a_lease_ends_in_a_quiet_cluster():
+    """No other command advances the clock. The trigger ends the lease of a removed backend."""
+    program = """
+import trio.testing
+from backends import *
+from catalog.testing import open_cluster
+from leases import *
+
+async def main():
+    async with open_cluster(PROXY, LEASING, servers=1) as cluster:
+        node = await cluster.leader()
+        for name, seconds in ("a", 5), ("b", 60), ("c", 60):
+            await node.do(Add(Backend(name, "shop", "10.0.1.1", 8000)))
+            await node.do(Renew(name, seconds))
+        await node.do(Remove("c"))
+        await trio.sleep(7)
+        print(*[backend.name for backend in await node.read(Backends("shop"))])
+        print(*[lease.backend for lease in node.server.db[LEASES].all()])
+
+trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+"""
+
+    assert "b\nb\n" == run("-c", program)
+
+
 def test_a_consumer_calls_a_provider():
     """Both find their agent in the environment. The README has the same two programs."""
     readme = blocks((DOCS.parent / "README.md").read_text(), "example")

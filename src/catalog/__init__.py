@@ -12,7 +12,8 @@
 `aio.connect`, `blocking.connect` to code that does not use trio.
 
 The standard registry is a list of features on a kernel that knows no services. `open_node(config,
-*features)` runs that kernel with tables, commands and queries of your own; see docs/extending.md.
+*features)` runs that kernel with tables, commands and queries of your own; see
+docs/your-own-registry.md.
 """
 
 from quorumkit.lazy import lazy_names

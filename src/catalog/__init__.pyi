@@ -2,6 +2,7 @@
 
 __all__: list[str]  # noqa: PYI035 - all names below
 
+from catalog import aio as aio
 from catalog import blocking as blocking
 from catalog.agent import Agent as Agent
 from catalog.api import Catalog as Catalog

@@ -34,6 +34,9 @@ T = TypeVar("T")
 
 WATCH_PAUSE_SECONDS: Final = (0.1, 5.0)
 """The first and the longest pause of a watch while no server answers."""
+WATCH_SECONDS_MAX: Final = 30.0
+"""A watch compares its result at least so often. An index does not show that the cluster was
+rebuilt, or that the reader's permissions have changed."""
 
 
 class Registry(ABC):
@@ -83,14 +86,14 @@ class Registry(ABC):
 
         `ask(query)` returns the result together with its index and its age.
         """
-        return (await self.ask(query)).value
+        return (await self.ask(_checked(query))).value
 
     def watch(self, query: Query[T]) -> AsyncIterator[T]:
         """Return an iterator over the result of a query: the present one, then each new one.
 
         Results between two steps of the iterator are skipped. While no server answers, it waits.
         """
-        return Results(self, query)
+        return Results(self, _checked(query))
 
     def subscribe(
         self, table: BaseTable[T, Any], index: str = "", value: str = "", /
@@ -125,6 +128,15 @@ class Registry(ABC):
         info = await self.ask(Info())
         fields = attrs.asdict(info, recurse=False)
         return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
+
+
+def _checked(query: Query[T]) -> Query[T]:
+    if not isinstance(query, Request):
+        raise TypeError(
+            f"expected an object of a subclass of catalog.Query, not {query!r:.200}; send a "
+            f"command with `do`"
+        )
+    return query
 
 
 class Scoped(Registry):
@@ -172,7 +184,8 @@ class Results(AsyncIterator[T], Generic[T]):
         if self._last is None:
             return await ask(query)
         index = self._last.index
-        reply = await ask(evolve_unchecked(query, after=index, consistency=Consistency.STALE))
+        wait, stale = min(query.wait, WATCH_SECONDS_MAX), Consistency.STALE
+        reply = await ask(evolve_unchecked(query, after=index, wait=wait, consistency=stale))
         if reply.index >= index:
             return reply
         # This replica is behind, or the cluster was rebuilt. Only the leader knows which is true.

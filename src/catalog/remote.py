@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from random import Random
 from typing import Final, TypeVar
@@ -39,7 +39,7 @@ WATCH_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.5
 """Time between two polls of an agent that does not respond."""
 LEARN_SECONDS: Final = 60.0
-"""Time between two requests for the list of servers."""
+"""Time between two requests for the list of members, which can be long."""
 
 
 class RemoteRegistry(Registry):
@@ -58,6 +58,8 @@ class RemoteRegistry(Registry):
         self.random = Random()
         self.nursery = nursery
         self._servers: list[Address] = []
+        self._list_at = -inf
+        """The time from which the members may be listed again."""
         self._connections = connections
         self._address = home
         self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
@@ -77,33 +79,35 @@ class RemoteRegistry(Registry):
         return answer
 
     async def watch_agent(self) -> None:
-        """Learn from the agent which servers there are, until cancelled."""
-        learn_at = -inf
+        """Learn which servers there are, from the agent or else from them, until cancelled."""
         while True:
             try:
-                await self._home.ask(Info(), hold=0.0)
-                if trio.current_time() >= learn_at:
-                    await self._learn_servers()
-                    learn_at = trio.current_time() + LEARN_SECONDS
+                await self._learn_servers(self._home)
             except CatalogError as error:
                 log.info("the agent does not respond: %s", error)
-                learn_at = -inf
+                self._list_at = -inf
+                if self._servers:  # the agent may be a server that was replaced for good
+                    with suppress(CatalogError):
+                        await self._learn_servers(self._anyone)
                 await trio.sleep(RETRY_SECONDS)
             else:
                 with trio.move_on_after(WATCH_SECONDS):
                     await self._connections.wait_end(self._address)
 
-    async def _learn_servers(self) -> None:
-        try:
-            members = unpacked(await self._home.ask(Members(acl_token=self._token)))
-        except PermissionDenied:
-            return  # the user's own requests report the error
-        servers = [
-            parse_address(member.address)
-            for member in members
-            if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
-        ]
-        self._servers = shuffled(servers, self.random)
+    async def _learn_servers(self, route: Forwarder) -> None:
+        """Ask a server for its peers, which needs no permission, or another agent for members."""
+        addresses = list(unpacked(await route.ask(Info(), hold=0.0)).peers.values())
+        if not addresses and trio.current_time() >= self._list_at:
+            with suppress(PermissionDenied):  # the user's own requests report the error
+                members = unpacked(await route.ask(Members(acl_token=self._token)))
+                addresses = [
+                    member.address
+                    for member in members
+                    if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
+                ]
+            self._list_at = trio.current_time() + LEARN_SECONDS
+        if addresses:
+            self._servers = shuffled(map(parse_address, filter(None, addresses)), self.random)
 
 
 @asynccontextmanager

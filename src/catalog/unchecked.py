@@ -55,7 +55,12 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
         for name, plain in data.items():
-            hook, type_ = hooks[name]
+            try:
+                hook, type_ = hooks[name]
+            except KeyError:
+                raise TypeError(
+                    f"{kind.__name__} has no field {name!r:.80} here; a newer release may have it"
+                ) from None
             _set(value, name, plain if plain.__class__ is type_ else hook(plain, type_))
         if len(data) < len(defaults):
             for name, default, make in defaults:

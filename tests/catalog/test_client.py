@@ -80,3 +80,14 @@ async def test_a_cancelled_step_misses_nothing(autojump_clock):
         await anext(watch)
 
     assert "b" == await anext(watch)
+
+
+async def test_a_watch_notices_a_result_that_changes_without_its_index(autojump_clock):
+    """That happens when the cluster is rebuilt, or when the reader's permissions change."""
+
+    class Rebuilt(Scripted):
+        async def ask(self, request):
+            await trio.sleep(request.wait_seconds)
+            return Reply("old" if request.after is None else "new", 3)
+
+    assert ["old", "new"] == await results(Rebuilt())

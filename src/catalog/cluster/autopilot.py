@@ -56,6 +56,8 @@ class ServerStats:
     """Seconds since it last answered; 0 for the leader; `None`: it does not receive the log."""
     trailing: int | None = None
     """Log entries that it lacks; `None`: unknown."""
+    differs: bool = False
+    """True if its state is not that of the majority."""
 
 
 @frozen
@@ -222,6 +224,7 @@ def _is_safe(voters: Iterable[str], states: Mapping[str, ServerState]) -> bool:
 def _is_healthy(one: ServerStats, config: AutopilotConfig) -> bool:
     return (
         one.status is GossipStatus.ALIVE
+        and not one.differs
         and one.contact is not None
         and one.contact <= config.contact_seconds_max
         and one.trailing is not None

@@ -53,6 +53,8 @@ log = logging.getLogger("catalog")
 CHANGE_SECONDS_MAX = 10.0
 """Limit for a change of the configuration; after it the outcome is reported as unknown."""
 TRANSFER_SECONDS_MAX = 5.0
+OBSTACLES_SECONDS = 5.0
+"""Interval at which a server looks for a lasting reason why it has no leader."""
 
 
 @define(eq=False)
@@ -79,7 +81,7 @@ class Autopilot:
         """Apply the rules until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_leaders)
-            nursery.start_soon(self._report_loss)
+            nursery.start_soon(self._report_obstacles)
             await repeat_while_leading(
                 self._server, self._converge, wait_change=self._agents.wait_change
             )
@@ -93,14 +95,33 @@ class Autopilot:
                 if had_leader and seen.leader is None:
                     self._leader_lost = trio.current_time()
 
-    async def _report_loss(self) -> None:
-        """Log the loss of a majority. Raft cannot see it: empty servers wait to be admitted."""
+    async def _report_obstacles(self) -> None:
+        """Log what Raft cannot see: empty servers wait to be admitted, or this one is left out."""
         reported = ""
         while True:
-            await self._agents.wait_change()
-            if (loss := self._describe_loss()) and loss != reported:
-                log.error("%s reports that %s", self._server.id, loss)
-            reported = loss
+            with trio.move_on_after(OBSTACLES_SECONDS):
+                await self._agents.wait_change()
+            if (obstacle := self._describe_loss() or self._exclusion()) and obstacle != reported:
+                log.error("%s reports that %s", self._server.id, obstacle)
+            reported = obstacle
+
+    def _exclusion(self) -> str:
+        """Say what this server lacks, if that is probably why no leader talks to it.
+
+        A server that was removed while it was down gets no entry at which it could stop.
+        """
+        name = self._server.id
+        others = [one for one in self._servers if one != name]
+        living = [one for one in others if self._status(one) is GossipStatus.ALIVE]
+        missing = lacks(self._agents.me.metadata.features, self._agents.common_features(living))
+        is_starting = trio.current_time() < self._begun + OBSTACLES_SECONDS
+        if not missing or is_starting or self._server.leader is not None:
+            return ""
+        return (
+            f"{name} knows no leader, and lacks {missing}, which all other running servers have. "
+            f"If the cluster uses it, {name} is not admitted: start it with their release and "
+            f"features"
+        )
 
     # Requests.
 
@@ -224,7 +245,7 @@ class Autopilot:
                 ServerHealth(
                     name=name,
                     address=self._address(name),
-                    standing=measured.status.value,
+                    standing="differs" if measured.differs else measured.status.value,
                     leader=name == statistics.leader,
                     voter=members.is_voter(name),
                     learner=name in members.learners,
@@ -250,6 +271,8 @@ class Autopilot:
 
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
+        if exclusion := self._exclusion():
+            return exclusion
         now = trio.current_time()
         if self._server.leader is not None:
             since = " that a majority confirms"
@@ -339,12 +362,13 @@ class Autopilot:
             if name == self._server.id:
                 stats[name] = ServerStats(GossipStatus.ALIVE, 0.0, 0)
                 continue
-            contact = contacts.get(name)
+            contact, status = contacts.get(name), self._status(name)
             stats[name] = ServerStats(
-                self._status(name),
+                status,
                 # Until the first answer this is the time at which the leader began to send.
                 None if contact is None or not match.get(name) else now - contact,
                 statistics.last_index - match[name] if name in match else None,
+                differs=status is GossipStatus.ALIVE and name in statistics.outvoted,
             )
         return stats
 

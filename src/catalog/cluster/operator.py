@@ -95,7 +95,8 @@ class ServerHealth:
     address: str
     """`host:port`; empty: gossip does not know the server."""
     standing: str
-    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown."""
+    """Its gossip state: alive, lost (failed, or without this cluster's data), left or unknown; or
+    `differs`, if it is alive and its replica is not that of the majority."""
     leader: bool
     voter: bool
     learner: bool

@@ -24,13 +24,17 @@ import io
 import re
 from abc import abstractmethod
 from collections.abc import Callable, Mapping
+from collections.abc import Set as AbstractSet
+from datetime import datetime
+from decimal import Decimal
 from functools import cache
 from types import MappingProxyType, NoneType, UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, overload
+from uuid import UUID
 
 import cbor2
 from attrs import define, field, frozen, has
-from cattrs import BaseConverter
+from cattrs import BaseConverter, ForbiddenExtraKeysError
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
 from catalog.errors import ProtocolError
@@ -107,24 +111,30 @@ def pop_tag(plain: Any) -> Any:
     return plain.pop("@type" if "@type" in plain else "type")
 
 
-def dumps(value: object, kind: Any = None, *, bytes_max: int = MESSAGE_BYTES_MAX) -> bytes:
+def dumps(
+    value: object, kind: Any = None, *, bytes_max: int = MESSAGE_BYTES_MAX, canonical: bool = False
+) -> bytes:
     """Return a value as bytes; equal values have equal bytes.
 
     Args:
         value: frozen attrs classes, enums, tuples and mappings, in any combination.
         kind: the type that the reader will ask for; needed for unions and containers only.
         bytes_max: the largest permitted size.
+        canonical: sort the fields and the keys of mappings, which is slower.
 
     Raises:
-        ProtocolError: the value is too large, or it has text that is not valid Unicode.
+        ProtocolError: the value is too large, or has an unsupported type or invalid Unicode.
 
     """
     if value is None and kind is None:
         return NULL
     try:
-        data = cbor2.dumps(unstructure(value, kind))
-    except (cbor2.CBORError, ValueError) as error:
-        raise ProtocolError(f"cannot encode {_name(value.__class__)}: {error}") from error
+        data = cbor2.dumps(unstructure(value, kind), canonical=canonical)
+    except (cbor2.CBORError, ValueError, AttributeError) as error:
+        raise ProtocolError(
+            f"cannot encode {_name(value.__class__)}: {error}. Each value must match its "
+            f'annotation, and be of a type that "Build your own registry" lists'
+        ) from error
     if len(data) > bytes_max:
         raise ProtocolError(
             f"{_name(value.__class__)} has {len(data)} bytes, and the limit is {bytes_max}; "
@@ -165,6 +175,11 @@ def loads(
         value = structure(plain, kind, validate=validate)
     except ProtocolError:
         raise
+    except ForbiddenExtraKeysError as error:
+        raise ProtocolError(
+            f"not a valid {_name(kind)}: {_name(error.cl)} has no field "
+            f"{min(error.extra_fields, key=str)!r:.80} here; a newer release may have it"
+        ) from error
     except Exception as error:
         # cbor2, cattrs and the validators raise many kinds of exceptions for invalid input. One
         # that escapes from here would stop a replica.
@@ -287,6 +302,20 @@ def _plain_mapping(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
     return lambda value: {key: converter.unstructure(one) for key, one in value.items()}
 
 
+def _plain_set(kind: Any, converter: BaseConverter) -> Callable[[Any], Any]:
+    """Return a hook that sorts a set, whose own order differs between processes."""
+    (element,) = get_args(kind) or (None,)
+    return lambda value: sorted(
+        (converter.unstructure(one, element) for one in value), key=cbor2.dumps
+    )
+
+
+def _timestamp(value: datetime) -> float:
+    if value.utcoffset() is None:  # each server would take its own time zone
+        raise ValueError(f"the time {value} has no time zone, such as `datetime.UTC`")
+    return value.timestamp()
+
+
 def _structure_encoded(value: object, _: Any) -> Encoded:
     if not isinstance(value, bytes):
         raise TypeError(f"expected an encoded value, not {value!r:.100}")
@@ -383,6 +412,10 @@ def _is_encoded_once(kind: Any) -> bool:
     return _is_plain_class(kind) and bool(vars(kind).get("ENCODE_ONCE"))
 
 
+def _is_set(kind: Any) -> bool:
+    return (get_origin(kind) or kind) in (set, frozenset, AbstractSet)
+
+
 def _is_tuple(kind: Any) -> bool:
     return get_origin(kind) is tuple
 
@@ -406,6 +439,11 @@ def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
         converter.register_structure_hook(plain, _exactly(plain))
     # Python accepts an int in place of a float, and decoding does not.
     converter.register_unstructure_hook(float, lambda one: float(one) if type(one) is int else one)
+    converter.register_unstructure_hook(datetime, _timestamp)
+    for textual in (UUID, Decimal):
+        converter.register_unstructure_hook(textual, str)
+        converter.register_structure_hook(textual, lambda text, kind: kind(text))
+    converter.register_unstructure_hook_factory(_is_set, _plain_set)
     converter.register_structure_hook(Encoded, _structure_encoded)
     converter.register_unstructure_hook(Encoded, lambda value: value.data)
     converter.register_structure_hook(Deferred, _deferred_hook())

@@ -109,7 +109,7 @@ class ServerRoute:
         """See `Route.ask`."""
         budget = RetryBudget(self._hold, self._random)
         while True:
-            leader = None
+            leader, differs = None, False
             try:
                 return await self._answer(request)
             except quorum.QuorumError as refusal:
@@ -117,6 +117,7 @@ class ServerRoute:
                 if not isinstance(error, NoLeader | Busy):
                     raise error from refusal
                 leader = refusal.leader if isinstance(refusal, quorum.NotLeader) else None
+                differs = isinstance(refusal, quorum.StateDiffers)
             except OtherServer as other:
                 address = self._servers().get(other.name)
                 if no_forward or address is None:
@@ -128,7 +129,7 @@ class ServerRoute:
                 error = refusal
             if no_forward:
                 raise NotLeading(str(error))
-            for address in self._others(request, leader):
+            for address in self._others(request, leader, differs=differs):
                 try:
                     return await self._connections.fetch(
                         address, request, no_forward=True, timeout=self._hold + MARGIN_SECONDS
@@ -137,15 +138,19 @@ class ServerRoute:
                     error = NoLeader(str(refusal))
                 except Unreachable:
                     pass
+                except ConnectionLost:
+                    if not request.REPEATABLE:
+                        raise
             await budget.pause(error)
 
-    def _others(self, request: Request[Any], leader: str | None) -> list[Address]:
+    def _others(self, request: Request[Any], leader: str | None, *, differs: bool) -> list[Address]:
         """Return the servers that can perhaps answer what this one cannot.
 
-        A server without data cannot answer even stale reads, but others can.
+        A server without data, or whose state `differs` from that of the majority, cannot answer
+        even stale reads, but others can.
         """
         stale = getattr(request, "consistency", None) is Consistency.STALE
-        if stale or isinstance(self._local(), str):
+        if stale or differs or isinstance(self._local(), str):
             return sorted(self._bootstrapped(), key=self._connections.in_doubt)
         address = self._servers().get(leader or "")
         return [address] if request.ANSWERER is Answerer.LEADER and address is not None else []
@@ -180,7 +185,7 @@ class ServerRoute:
                 return NoLeader(f"{self._outage()}; nothing was written")
             case quorum.Overloaded():
                 return Busy(str(error))
-            case quorum.Superseded():
+            case quorum.Superseded() | quorum.StateDiffers(never_happened=True):
                 return NoLeader(str(error))
             case quorum.Indeterminate():
                 return Indeterminate(str(error))

@@ -40,8 +40,8 @@ class Command(Generic[T_co]):
     RESULT: ClassVar[Any] = Any
     """The type of the result, for decoding."""
     since: ClassVar[int] = 1
-    """The version of its feature that added the command. If a later version adds a field, make
-    this a property that returns that version when the field is used."""
+    """The version of its feature that added the command. A later field of a command, or of a class
+    in it, is marked by `attrs.field(default=..., metadata={"since": 2})`."""
     reads_only: ClassVar[bool] = False
     """True if the command changes nothing. Outside a transaction that does, it needs no entry."""
     internal: ClassVar[bool] = False

@@ -173,6 +173,10 @@ class Content(ABC, Generic[Row]):
         The parts are read later in another thread, so they must not refer to anything that changes.
         """
 
+    def compared(self) -> tuple[Any, Iterable[Any]]:
+        """Return `snapshot` without what may differ between releases; replicas compare this."""
+        return self.snapshot()
+
     @abstractmethod
     def restore_head(self, head: Any) -> None:
         """Begin to fill this new, empty content; `db[table]` is still the old one.

@@ -6,7 +6,7 @@ relying on the clocks of others: the replica was current at the *start* of the l
 barrier, and there is one every second for this purpose.
 
 A replica that has just started is still reading its log. It answers no reads, not even stale ones,
-until it has caught up once.
+until it has caught up once. Neither does one whose state differs from that of the majority.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
-from quorum import NotLeader, ProposalError, QuorumError, Server
+from quorum import NotLeader, ProposalError, QuorumError, Server, StateDiffers
 
 log = logging.getLogger("catalog")
 
@@ -63,7 +63,11 @@ class Replica:
     async def barrier(self) -> None:
         """Wait until the replica has all writes that were acknowledged before this call."""
         begun = trio.current_time()
-        await self.server.read_barrier()
+        try:
+            await self.server.read_barrier()
+        except StateDiffers:
+            self._confirmed = -inf  # so not even stale reads and subscribers get this state
+            raise
         self._confirmed = max(self._confirmed, begun)
 
     async def run(self) -> None:

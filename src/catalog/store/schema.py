@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final, Protocol
+from functools import cache
+from inspect import iscoroutinefunction
+from typing import Any, Final, Protocol, get_args, get_origin
 
 import attrs
 
@@ -11,6 +13,7 @@ from catalog.errors import ConfigError
 from catalog.rpc.codec import loads, tag_of
 from catalog.store.command import Command
 from catalog.store.content import BaseTable
+from catalog.store.query import Query, Reply
 from catalog.store.restore import PENDING_RESTORE, AppendChunk
 from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
@@ -67,6 +70,8 @@ class Schema:
             for kind in feature.commands:
                 _check_command(kind)
                 _add(self.commands, "command", tag_of(kind), kind)
+            for query in feature.queries:
+                _check_query(query)
             declared = (*feature.tables, *feature.commands, *feature.queries)
             self.owners.update(dict.fromkeys(declared, feature.name))
         self._format = CommandFormat(self.commands)
@@ -84,6 +89,33 @@ class Schema:
         return command
 
 
+def check_result(source: object, value: object) -> None:
+    """Raise `TypeError` if a command or a query has returned another class than it declares.
+
+    Otherwise a command would take effect, and its sender would only learn of an encoding error.
+    """
+    if not isinstance(value, _result_classes(type(source))):
+        raise TypeError(
+            f"{type(source).__name__} returned a value of the class {type(value).__name__}: "
+            f"correct that, or the type in the brackets of its base class"
+        )
+
+
+@cache
+def _result_classes(kind: Any) -> tuple[type, ...]:
+    """Return the classes that the outermost type of a result permits."""
+    result = kind.RESULT
+    if get_origin(result) is Reply:
+        (result,) = get_args(result)
+    result = get_origin(result) or result
+    if result in (tuple, list):
+        return tuple, list
+    if result is float:
+        return float, int
+    is_exact = result in (int, str, bytes, bool) or (isinstance(result, type) and attrs.has(result))
+    return (result,) if is_exact else (object,)
+
+
 def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
     if name in declared:
         raise ConfigError(
@@ -93,6 +125,22 @@ def _add(declared: dict[str, Any], what: str, name: str, new: object) -> None:
     declared[name] = new
 
 
+def _check_synchronous(method: Any) -> None:
+    if iscoroutinefunction(method):
+        raise ConfigError(
+            f"{method.__qualname__} must not be async: nothing else may change the tables while it "
+            f"runs. Do I/O before you send the request, or in `Feature.on_leader`"
+        )
+
+
+def _check_query(kind: Any) -> None:
+    if not (isinstance(kind, type) and issubclass(kind, Query)):
+        raise ConfigError(
+            f"{kind!r} is not a query: derive it from catalog.Query, and add @attrs.frozen"
+        )
+    _check_synchronous(kind.run)
+
+
 def _check_command(kind: Any) -> None:
     if not (isinstance(kind, type) and issubclass(kind, Command) and attrs.has(kind)):
         raise ConfigError(
@@ -100,6 +148,7 @@ def _check_command(kind: Any) -> None:
         )
     if not any("apply" in vars(base) for base in kind.__mro__ if base is not Command):
         raise ConfigError(f"the command {kind.__name__} needs a method `apply(self, db)`")
+    _check_synchronous(kind.apply)
     if tag_of(kind) in COMPOUNDS:
         raise ConfigError(f"every registry has a command {kind.__name__}: rename yours")
     if hidden := sorted(RESERVED_FIELDS & attrs.fields_dict(kind).keys()):

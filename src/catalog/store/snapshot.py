@@ -55,27 +55,31 @@ class Image:
     contents: dict[BaseTable[Any, Any], Content[Any]]
 
 
-def snapshot_chunks(summary: Summary, contents: Iterable[Content[Any]]) -> Iterator[bytes]:
-    """Return a snapshot in chunks, which are encoded when they are read, in any thread."""
+def snapshot_chunks(
+    summary: Summary, contents: Iterable[Content[Any]], *, compared: bool = False
+) -> Iterator[bytes]:
+    """Return a snapshot in chunks, which are encoded when they are read, in any thread.
+
+    With `compared` it is for comparisons only, and does not depend on the order of fields.
+    """
     changed = sorted((one for one in contents if one.index), key=lambda one: one.table.name)
-    taken = [(one, one.index, *one.snapshot()) for one in changed]
+    taken = [(one, one.index, *(one.compared() if compared else one.snapshot())) for one in changed]
+
+    def item(value: object, kind: Any) -> bytes:
+        data = dumps(value, kind, bytes_max=ITEM_BYTES_MAX, canonical=compared)
+        return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
     def chunks() -> Iterator[bytes]:
-        yield HEADER + _item(summary, Summary)
+        yield HEADER + item(summary, Summary)
         for content, index, head, parts in taken:
-            yield _item((content.table.name, index), tuple[str, int])
-            yield _item(head, content.head_type)
+            yield item((content.table.name, index), tuple[str, int])
+            yield item(head, content.head_type)
             for part in parts:
-                yield _item(part, content.part_type)
+                yield item(part, content.part_type)
             yield END
         yield END
 
     return chunks()
-
-
-def _item(value: object, kind: Any) -> bytes:
-    data = dumps(value, kind, bytes_max=ITEM_BYTES_MAX)
-    return len(data).to_bytes(LENGTH_BYTES, "big") + data
 
 
 class ItemReader(Generic[T]):
@@ -144,8 +148,8 @@ def _read_image(
     summary = _value((yield), Summary)
     if missing := higher(summary.versions, versions):
         raise UnsupportedSnapshot(
-            f"the snapshot needs {describe(missing)}; nothing was restored: first run a "
-            f"release with that on all servers"
+            f"the snapshot needs {describe(missing)}; nothing was restored: start this "
+            f"server, and all others, with a release that has it"
         )
     contents = {table: table.create(db, table) for table in db.tables.values()}
     while item := (yield):

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
@@ -25,10 +26,10 @@ from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
 from catalog.store.query import Query
-from catalog.store.schema import Schema, StoredFeature
-from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
+from catalog.store.schema import Schema, StoredFeature, check_result
+from catalog.store.snapshot import HEADER, Image, Summary, image_reader, snapshot_chunks
 from catalog.store.transactions import Compound, parts_of
-from catalog.store.versions import describe, higher
+from catalog.store.versions import describe, higher, since_of_fields
 from catalog.store.watchers import Callback, Watchers
 from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
@@ -46,6 +47,8 @@ Found: TypeAlias = tuple[T, int, tuple[Topic, ...]]
 
 TRIGGER_DEPTH_MAX: Final = 32  # part of the replicated behaviour: it must not change
 """Triggers may cause further triggers up to this depth. A cycle would never end."""
+DIGEST_INLINE_BYTES_MAX: Final = 32 * 1024
+"""This much of the state is encoded for a comparison in the event loop."""
 
 
 class Store:
@@ -61,6 +64,8 @@ class Store:
 
     confidential = True
     """Commands contain secrets, so `quorum` must not show them in the server's log."""
+    digest_format = HEADER
+    """Servers compare their states also during a rolling upgrade, unless this has changed."""
 
     def __init__(self, features: Sequence[StoredFeature]) -> None:
         self.schema = Schema(features)
@@ -119,7 +124,10 @@ class Store:
         reads = self.reads = {}
         self.caller = query.caller
         try:
-            return query.run(self), max(reads.values()) if reads else 0, tuple(reads)
+            value = query.run(self)
+            if value is not None:
+                check_result(query, value)
+            return value, max(reads.values()) if reads else 0, tuple(reads)
         finally:
             self.reads, self.caller = None, UNRESTRICTED
 
@@ -197,6 +205,8 @@ class Store:
         start = len(self._undo_log)
         try:
             value = command.apply(self)
+            if value is not None:
+                check_result(command, value)
             self._run_triggers(start)
         except Refuse as refusal:
             self.undo(start)
@@ -239,8 +249,8 @@ class Store:
             log.exception("the command %s in entry %d failed, and was undone", name, self.applied)
             self.undo()
             text = (
-                f"the command {name} in entry {self.applied} raised an exception; nothing changed: "
-                f"the log of each server has the traceback"
+                f"the command {name} in entry {self.applied} raised {type(error).__name__}; "
+                f"nothing changed: the log of each server has the traceback"
             )
             outcome, edits = Applied(self.applied, Refusal.FAILED, text), {}
         self._commit(edits)
@@ -294,8 +304,13 @@ class Store:
         missing: dict[str, int] = {}
         for one in parts_of(command):
             feature = self.schema.owners.get(type(one))
-            if feature and one.since > self.versions.get(feature, 0):
-                missing[feature] = max(one.since, missing.get(feature, 0))
+            if not feature:
+                continue
+            needed, in_force = one.since, self.versions.get(feature, 0)
+            if in_force < self.supported[feature]:  # only during an upgrade, because it is slow
+                needed = max(needed, since_of_fields(one))
+            if needed > in_force:
+                missing[feature] = max(needed, missing.get(feature, 0))
         return missing
 
     def raise_versions(self, versions: Mapping[str, int]) -> None:
@@ -330,6 +345,17 @@ class Store:
         """
         summary = Summary(self.applied, self.clock, self.recorded_versions)
         return snapshot_chunks(summary, self._contents.values())
+
+    def state_digest(self) -> bytes | Iterator[bytes]:
+        """See `quorum.Comparable`. A large state is encoded in a thread, like a snapshot."""
+        summary = Summary(self.applied, self.clock, self.recorded_versions)
+        chunks = snapshot_chunks(summary, self._contents.values(), compared=True)
+        begun = bytearray()
+        for chunk in chunks:
+            begun += chunk
+            if len(begun) > DIGEST_INLINE_BYTES_MAX:
+                return chain([bytes(begun)], chunks)
+        return bytes(begun)
 
     def restore(self, snapshot: bytes) -> None:
         """Replace the state by that of a snapshot; subscribers start again.

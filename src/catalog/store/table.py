@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from uuid import UUID
 
 from attrs import fields_dict, frozen, has, inspect
 
@@ -40,6 +41,8 @@ Row = TypeVar("Row")
 
 ROWS_PER_PART: Final = 64
 """Rows in one part of a snapshot."""
+NOT_TEXTS: Final = (int, "int", float, "float", bytes, "bytes", UUID, "UUID", "uuid.UUID")
+"""The annotations of keys that are refused at once. Other wrong keys fail in `Rows.put`."""
 
 
 @frozen
@@ -163,10 +166,16 @@ class Rows(Content[Row]):
 
     def snapshot(self) -> tuple[RowsHead, Iterable[Any]]:
         """See `Content.snapshot`."""
-        indexes = self._indexes
-        groups = tuple((group, indexes.of(group)) for group in sorted(self._groups))
-        rows = [(indexes.of((KEY, key)), self._rows[key]) for key in sorted(self._rows)]
-        return RowsHead(indexes.extinction, groups), in_parts(rows, ROWS_PER_PART)
+        groups = tuple((group, self._indexes.of(group)) for group in sorted(self._groups))
+        return RowsHead(self._indexes.extinction, groups), self._parts()
+
+    def compared(self) -> tuple[RowsHead, Iterable[Any]]:
+        """Leave out the secondary indexes, because a release may add or remove one."""
+        return RowsHead(0, ()), self._parts()
+
+    def _parts(self) -> Iterable[Any]:
+        rows = [(self._indexes.of((KEY, key)), self._rows[key]) for key in sorted(self._rows)]
+        return in_parts(rows, ROWS_PER_PART)
 
     def restore_head(self, head: RowsHead) -> None:
         """See `Content.restore_head`."""
@@ -216,9 +225,10 @@ class Rows(Content[Row]):
         groups = []
         for name, find_values in self.table.indexes.items():
             values = find_values(row)
-            for value in (values,) if isinstance(values, str) else values:
+            single = isinstance(values, str) or not isinstance(values, Iterable)
+            for value in (values,) if single else values:
                 if not isinstance(value, str):
-                    raise TypeError(f"index {name!r} must give texts, not {value!r}")
+                    raise TypeError(f"index {name!r} must give a text or texts, not {value!r}")
                 groups.append((name, value))
         return sorted(groups)
 
@@ -256,6 +266,11 @@ class Table(BaseTable[Row, Rows[Row]]):
         fields = fields_dict(kind)
         if key and key not in fields and not hasattr(row, key):
             raise ValueError(f"{row.__name__} has no attribute {key!r} for the key of {name!r}")
+        if key in fields and fields[key].type in NOT_TEXTS:
+            raise TypeError(
+                f"the key of table {name!r} must be a text, and {row.__name__}.{key} is not: use "
+                f"another field, or a property that returns `str(self.{key})`"
+            )
         if indexes.keys() & {"", KEY}:
             raise ValueError(f"an index of table {name!r} cannot be named '' or {KEY!r}")
         super().__init__(name, row, key, Rows, visible=visible, watch_needs=watch_needs)

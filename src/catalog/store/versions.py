@@ -4,7 +4,8 @@ A command must have the same effect on every replica, even if they run different
 feature declares the highest version that its code supports, and the log records the *version in
 force*. These rules keep the replicas equal:
 
-* The leader refuses a command whose `since` is above the version in force. Changed behaviour of an
+* The leader refuses a command whose `since` is above the version in force, or that uses a field
+  with such a `since` in its metadata. Changed behaviour of an
   existing command or trigger must depend on `db.version(feature)`.
 * The leader raises a version when all voters and learners have published by gossip that they
   support it. Until then, every upgraded server can be rolled back. A version is never lowered.
@@ -20,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, ClassVar
 
+import attrs
 from attrs import frozen
 
 from catalog.store.command import Command
@@ -39,6 +41,24 @@ class RaiseVersions(Command[None]):
     def apply(self, db: Store) -> None:
         """Record the versions; a server that lacks one stops here."""
         db.raise_versions(self.versions)
+
+
+def since_of_fields(value: object) -> int:
+    """Return the highest `metadata={"since": N}` of the fields that are in use, at any depth."""
+    if isinstance(value, Mapping):
+        value = tuple(value.values())
+    if isinstance(value, tuple | list | set | frozenset):
+        return max(map(since_of_fields, value), default=1)
+    if not attrs.has(type(value)):
+        return 1
+    needed = 1
+    for field in attrs.fields(type(value)):
+        inner, default = getattr(value, field.name), field.default
+        if factory := getattr(default, "factory", None):  # of an `attrs.Factory`
+            default = factory(value) if default.takes_self else factory()
+        if inner != default:  # a default is not encoded
+            needed = max(needed, field.metadata.get("since", 1), since_of_fields(inner))
+    return needed
 
 
 def higher(versions: Mapping[str, int], than: Mapping[str, int]) -> dict[str, int]:

@@ -68,7 +68,10 @@ class CommandFormat(Format):
     def _single(self, tag: str, plain: Any, *, validate: bool) -> Command[Any]:
         kind = self._kinds.get(tag)
         if kind is None:
-            raise ProtocolError(f"none of this server's features has the command {tag[:80]!r}")
+            raise ProtocolError(
+                f"none of this server's features has the command {tag[:80]!r}: list its class in "
+                f"the commands of its `Feature`, on all servers"
+            )
         command: Command[Any] = structure(plain, kind, validate=validate)
         return command
 
@@ -80,7 +83,8 @@ def encode(command: Command[Any]) -> bytes:
     """Return a command as the payload of a log entry; raise `ProtocolError` if it is too large."""
     if not isinstance(command, Command):
         raise TypeError(
-            f"expected an object of a subclass of catalog.Command, not {command!r:.200}"
+            f"expected an object of a subclass of catalog.Command, not {command!r:.200}; send a "
+            f"query with `read`"
         )
     return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
 

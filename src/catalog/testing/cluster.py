@@ -31,7 +31,6 @@ from catalog.feature import Feature
 from catalog.node import RunningNode
 from catalog.server import RunningServer
 from catalog.testing.network import Network, Transports
-from quorum.machine.state_machine import snapshot_bytes
 from quorum.testing.scheduling import without_threads
 from quorumkit.addresses import Address, format_address
 from quorumkit.nursery import background_tasks
@@ -167,7 +166,7 @@ class Cluster:
             name, index = server.node.name, server.raft.applied_index
             if self._states.get(index, ("",))[0] == name or not index:
                 continue
-            digest = sha256(snapshot_bytes(server.db)).digest()
+            digest = sha256(_joined(server.db.state_digest())).digest()
             other, expected = self._states.setdefault(index, (name, digest))
             if digest != expected:
                 raise AssertionError(
@@ -263,6 +262,10 @@ async def open_cluster(
             nursery.start_soon(_keep_comparing, cluster)
             yield cluster
             cluster.compare()
+
+
+def _joined(chunks: bytes | Iterator[bytes]) -> bytes:
+    return chunks if isinstance(chunks, bytes) else b"".join(chunks)
 
 
 async def _keep_comparing(cluster: Cluster) -> None:

@@ -234,7 +234,7 @@ class WatchSession:
             try:
                 if not receiver(update, asked=answered) or redundant:
                     self._release(receiver)
-            except CatalogError as error:
+            except (CatalogError, ValueError) as error:
                 self._release(receiver, error)
 
     def _release(self, receiver: Receiver, error: Exception | None = None) -> None:

@@ -22,7 +22,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import trio
 
-from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ServersNeeded
+from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ProtocolError, ServersNeeded
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
@@ -230,6 +230,12 @@ class TableSubscription(BaseSubscription[Row, tuple[Row, ...], RowChange[Row]]):
     def view(self) -> tuple[Row, ...]:
         """The last known rows, sorted by key; none at first. It never goes back in time."""
         return self._copy.rows
+
+    def _absorb(self, delta: Delta) -> Iterable[RowChange[Row]] | None:
+        try:
+            return super()._absorb(delta)
+        except ProtocolError as error:  # asking again does not help, so the reader must know
+            raise ValueError(f"the {self} cannot read the servers' rows: {error}") from error
 
     def _present(self, changes: Iterable[RowChange[Row]]) -> list[RowChange[Row]]:
         return list(changes)

@@ -66,6 +66,8 @@ class Statistics:
     """The newest index at which a majority is known to have had this server's state."""
     difference: Difference | None = None
     """How this server's state differs from that of others; None if it is not known to."""
+    outvoted: tuple[NodeId, ...] = ()
+    """The other voters whose states were last seen to differ from that of the majority."""
 
 
 def statistics_of(state: State) -> Statistics:
@@ -104,4 +106,9 @@ def statistics_of(state: State) -> Statistics:
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,
         difference=state.comparison.difference,
+        outvoted=tuple(
+            name
+            for name, disk in log.members.server_ids
+            if state.comparison.outvoted_peers.get(name) == disk
+        ),
     )

@@ -32,12 +32,15 @@ def seeded(seed: int) -> Iterator[None]:
 def without_threads() -> Iterator[None]:
     """Call the functions directly that would run in threads; a virtual clock waits for none."""
     to_thread, from_thread = trio.to_thread.run_sync, trio.from_thread.run
+    check_cancelled = trio.from_thread.check_cancelled
+    setattr(trio.from_thread, "check_cancelled", lambda: None)  # noqa: B010
     setattr(trio.to_thread, "run_sync", _in_place)  # noqa: B010 - of another type than trio's
     setattr(trio.from_thread, "run", _at_once)  # noqa: B010
     try:
         yield
     finally:
         trio.to_thread.run_sync, trio.from_thread.run = to_thread, from_thread
+        trio.from_thread.check_cancelled = check_cancelled
 
 
 def _in_place(call: Callable[..., Any], *arguments: Any, **_options: Any) -> Any:

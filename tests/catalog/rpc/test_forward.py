@@ -122,6 +122,13 @@ async def test_a_server_passes_writes_to_the_leader(autojump_clock):
     assert [(A, True)] * 3 == connections.asked
 
 
+async def test_a_forwarded_read_survives_the_loss_of_the_other_server(autojump_clock):
+    """Only a write can be indeterminate; that error would end a watch."""
+    connections = Script(ConnectionLost("gone"), "value")
+
+    assert "value" == await local(None, connections, bootstrapped=[A, B]).ask(READ)
+
+
 async def test_a_lost_leader_leaves_the_outcome_unknown(autojump_clock):
     """The leader may have written the command."""
     connections = Script(ConnectionLost("no answer"), DONE)

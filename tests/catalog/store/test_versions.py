@@ -7,7 +7,7 @@ from typing import ClassVar
 import cbor2
 import pytest
 import trio
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from catalog import (
     AgentFailed,
@@ -218,3 +218,98 @@ def test_a_version_is_never_lowered_and_is_part_of_the_snapshot():
     assert 2 == copy.version("counters")
     with pytest.raises(ProtocolError, match="version 2 of feature 'counters'"):
         Store([FIRST]).restore(b"".join(store.snapshot()))
+
+
+@frozen
+class Labelled:
+    """The second release adds a field to a row that commands carry."""
+
+    name: str
+    value: int = 0
+    label: str = field(default="", metadata={"since": 2})
+
+
+LABELLED = Table("counters", Labelled, "name")
+
+
+@frozen
+class Set(Command[None]):
+    counters: tuple[Counter, ...]
+
+    def apply(self, db: Store) -> None:
+        for counter in self.counters:
+            db[db.tables["counters"]].put(counter)
+
+
+@frozen
+class SetLabelled(Set):
+    KIND: ClassVar[str] = "set"
+
+    counters: tuple[Labelled, ...]  # type: ignore[assignment]
+
+
+UNLABELLED_RELEASE = Feature("counters", [COUNTERS], [Set])
+LABELLED_RELEASE = Feature("counters", [LABELLED], [SetLabelled], version=2)
+
+
+async def test_a_new_field_is_refused_until_its_version_is_in_force(autojump_clock):
+    """The servers of the old release would stop at that entry."""
+    async with open_cluster(UNLABELLED_RELEASE) as cluster:
+        client, labelled = cluster.nodes["c1"], SetLabelled((Labelled("a", label="x"),))
+        with pytest.raises(ProtocolError, match="Counter has no field 'label' here"):
+            await client.do(labelled)
+        for name in ("s1", "s2"):
+            await restart(cluster, name, LABELLED_RELEASE)
+        await cluster.crash("s3")  # so that a server of the new release leads
+        await cluster.leader()
+        await client.do(SetLabelled((Labelled("a", 1),)))
+        with pytest.raises(Refused, match="version 2 of feature 'counters'"):
+            await client.do(labelled)
+
+        await restart(cluster, "s3", LABELLED_RELEASE)
+        await client.do(labelled)
+
+
+async def test_a_subscriber_of_the_old_release_learns_that_it_cannot_read_a_row(autojump_clock):
+    """It does not wait for ever."""
+    async with open_cluster(LABELLED_RELEASE, servers=1) as cluster:
+        client = cluster.nodes["c1"]
+        await client.do(SetLabelled((Labelled("a", label="x"),)))
+        async with client.subscribe(COUNTERS) as counters:
+            with pytest.raises(ValueError, match="Counter has no field 'label' here"):
+                await anext(counters)
+
+
+async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_lacks(
+    autojump_clock, caplog
+):
+    """It gets no entry at which it could stop, because no leader talks to it."""
+    async with open_cluster(FIRST) as cluster:
+        for name in ("s1", "s2"):
+            await restart(cluster, name, SECOND)
+        await cluster.crash("s3")
+        await cluster.start("s4", SECOND)
+        await trio.sleep(60)
+        assert {2} == versions(cluster)
+
+        await cluster.start("s3")
+        await trio.sleep(15)
+        lack = "s3 knows no leader, and lacks version 2 of the feature 'counters'"
+        assert lack in caplog.text
+
+        await restart(cluster, "s3", SECOND)
+        assert [2] * 4 == [server.db.version("counters") for server in cluster.servers]
+
+
+@pytest.mark.parametrize("entries", [1, 100], ids=["from its log", "from its snapshot"])
+async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, entries):
+    """It names the feature."""
+
+    async def remove() -> None:
+        async with open_cluster(FIRST, ADDED) as cluster:
+            for _ in range(entries):
+                await cluster.nodes["c1"].do(Add(1))
+            await restart(cluster, "s1", FIRST)
+
+    with pytest.raises((AgentFailed, StartError), match="version 1 of feature 'mirror'"):
+        await remove()

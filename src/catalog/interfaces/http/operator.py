@@ -29,7 +29,7 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 
-SERF_STATUS: Final = {"alive": "alive", "lost": "failed", "left": "left"}
+SERF_STATUS: Final = {"alive": "alive", "differs": "alive", "lost": "failed", "left": "left"}
 MESH_KINDS: Final = (
     "api-gateway",
     "connect-proxy",
