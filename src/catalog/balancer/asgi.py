@@ -50,10 +50,10 @@ class Registered:
         app: the application.
         service: its name and port. The default ID is `NAME-PORT`. Without checks it gets a TTL
             check; all TTL checks get heartbeats.
-        agent: `host:port` of this machine's agent; by default `$CATALOG_AGENT`, else
-            `127.0.0.1:8300`.
+        agent: `host:port` of this machine's agent. This and the next two arguments have the same
+            defaults as those of `Balancers`.
         trust: the certificates for TLS to the agent.
-        token: an access token; by default `$CATALOG_TOKEN`.
+        token: an access token.
         drain: the seconds after SIGTERM and the deregistration for which the server still accepts
             requests, until all consumers have noticed. A second SIGTERM ends this time.
 
@@ -85,12 +85,21 @@ class Registered:
         self.service = service
         self._access = AgentAccess(agent, trust, token)
         self._drain = drain
+        self._expects_lifespan = True
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """See the ASGI specification."""
-        if scope["type"] != "lifespan":
-            await self.app(scope, receive, send)
-            return
+        if self._expects_lifespan and scope["type"] != "lifespan":
+            log.warning(
+                "service %r is not registered, because the server does not use the lifespan "
+                "protocol of ASGI: switch that on, and wrap the outermost application",
+                self.service.name,
+            )
+        self._expects_lifespan = False
+        run = self._run_lifespan if scope["type"] == "lifespan" else self.app
+        await run(scope, receive, send)
+
+    async def _run_lifespan(self, scope: Message, receive: Receive, send: Send) -> None:
         registration: _Registration | None = None
         received = answered = False
 

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -26,6 +27,7 @@ RETRY_SECONDS: Final = (0.1, 2.0)
 """The first and the longest pause after an error."""
 STOP_SECONDS: Final = 5.0
 """The time for which `Background.stop` waits for its thread."""
+TLS_VARIABLES: Final = ("CATALOG_TLS_CA", "CATALOG_TLS_CERT", "CATALOG_TLS_KEY")
 
 
 def _agent(address: str | None) -> str:
@@ -35,15 +37,32 @@ def _agent(address: str | None) -> str:
 
 
 def _token(token: str | None) -> str:
-    return os.environ.get("CATALOG_TOKEN", "") if token is None else token
+    if token is not None:
+        return token
+    if not (path := os.environ.get("CATALOG_TOKEN_FILE")):
+        return os.environ.get("CATALOG_TOKEN", "")
+    try:
+        return Path(path).read_text(encoding="utf-8").strip()
+    except OSError as error:
+        raise catalog.ConfigError(f"$CATALOG_TOKEN_FILE cannot be read: {error}") from error
+
+
+def _trust(trust: catalog.Trust | None) -> catalog.Trust | None:
+    files = [Path(file) for name in TLS_VARIABLES if (file := os.environ.get(name))]
+    if trust is not None or not files:
+        return trust
+    if len(files) < len(TLS_VARIABLES):
+        raise catalog.ConfigError(f"set all of {', '.join(TLS_VARIABLES)}, or none of them")
+    authority, certificate, key = files
+    return catalog.Trust(authority, certificate, key)
 
 
 @frozen
 class AgentAccess:
-    """The arguments for `catalog.connect`, with defaults from the environment."""
+    """The arguments for `catalog.connect`, with the variables of the command line as defaults."""
 
     address: str = field(converter=_agent)
-    trust: catalog.Trust | None
+    trust: catalog.Trust | None = field(converter=_trust)
     token: str = field(converter=_token, repr=False)
 
     async def keep_connected(

@@ -20,6 +20,7 @@ from catalog.balancer.pool import BalancerConfig, Endpoint, NoInstance
 from catalog.cluster.requests import Info
 from catalog.features.coordinates.table import Coordinates
 from catalog.wan.requests import Datacenters
+from quorumkit.wakeup import Wakeup
 
 SERVICES_MAX: Final = 1024
 """The services that one `Balancers` follows."""
@@ -40,15 +41,16 @@ class Balancers:
 
     Args:
         agent: `host:port` of an agent; by default `$CATALOG_AGENT`, else `127.0.0.1:8300`.
-        trust: the certificates for TLS to the agent.
-        token: an access token; by default `$CATALOG_TOKEN`.
+        trust: the certificates for TLS to the agent; by default the files in `$CATALOG_TLS_CA`,
+            `$CATALOG_TLS_CERT` and `$CATALOG_TLS_KEY`.
+        token: an access token; by default that in `$CATALOG_TOKEN_FILE`, else `$CATALOG_TOKEN`.
         config: the settings of all balancers.
         services: other settings for single services, by name.
         follow: for a custom registry, an async function `(client, balancer)` that runs in that
             thread and calls `balancer.update` with each new list. It is started again after errors.
 
     Raises:
-        ConfigError: `agent` is not `host:port`.
+        ConfigError: `agent` is not `host:port`, or one of those variables is wrong.
 
     """
 
@@ -65,13 +67,18 @@ class Balancers:
         self._access = AgentAccess(agent, trust, token)
         self._config, self._configs = config, dict(services or {})
         self._follow = follow or follow_service
-        self._reset()
+        self._by_process: dict[int, _Following] = {}
+        """After a `fork` the thread is gone, and it may have held any lock."""
 
     def __getitem__(self, service: str) -> Balancer:
         """Return the balancer of a service. Look it up again after a `fork`."""
-        if self._process != os.getpid():
-            self._reset()  # the thread is gone, and it may have held any lock
-        return self._balancers.get(service) or self._add(service)
+        process = os.getpid()
+        following = self._by_process.get(process) or self._by_process.setdefault(
+            process, _Following(self._access, self._follow)
+        )
+        return following.balancers.get(service) or following.add(
+            Balancer(service, self._configs.get(service, self._config))
+        )
 
     def for_host(self, host: str) -> Balancer | None:
         """Return the balancer for the host of a URL, or `None` if that is not a service.
@@ -85,9 +92,8 @@ class Balancers:
 
     def close(self) -> None:
         """End the subscriptions and the thread. A later use starts them again."""
-        if self._background is not None and self._process == os.getpid():
-            self._background.stop()
-        self._reset()
+        if (following := self._by_process.pop(os.getpid(), None)) is not None:
+            following.stop()
 
     def __enter__(self) -> Self:
         return self
@@ -95,42 +101,54 @@ class Balancers:
     def __exit__(self, *_error: object) -> None:
         self.close()
 
-    def _reset(self) -> None:
-        self._process = os.getpid()
+
+class _Following:
+    """The balancers of one process, and the thread that updates them."""
+
+    def __init__(self, access: AgentAccess, follow: Follow) -> None:
+        self.balancers: Mapping[str, Balancer] = {}
+        """It is replaced and never changed, so readers need no lock."""
+        self._access, self._follow = access, follow
         self._lock = threading.Lock()
-        self._balancers: dict[str, Balancer] = {}
-        self._added = trio.Event()
+        self._added = Wakeup()
         self._background: Background | None = None
 
-    def _add(self, service: str) -> Balancer:
+    def add(self, balancer: Balancer) -> Balancer:
+        """Follow the service of a balancer, unless another thread has added one; return that."""
+        service = balancer.service
         with self._lock:
-            if service not in self._balancers:
-                if len(self._balancers) >= SERVICES_MAX:
+            if service not in self.balancers:
+                if len(self.balancers) >= SERVICES_MAX:
                     raise NoInstance(
                         f"service {service!r} is not followed, because {SERVICES_MAX} others are; "
                         f"nothing was sent. Check where these names come from"
                     )
-                balancer = Balancer(service, self._configs.get(service, self._config))
-                self._balancers = {**self._balancers, service: balancer}
+                self.balancers = {**self.balancers, service: balancer}
                 if self._background is None:
                     connected = partial(self._access.keep_connected, self._run, self._report)
                     self._background = Background("catalog balancers", connected)
-                self._background.call_soon(lambda: self._added.set())  # noqa: PLW0108 - replaced
-            return self._balancers[service]
+                self._background.call_soon(self._added.wake)
+            return self.balancers[service]
+
+    def stop(self) -> None:
+        """End the thread."""
+        with self._lock:
+            background = self._background
+        if background is not None:
+            background.stop()
 
     async def _run(self, client: catalog.Catalog) -> None:
         followed = 0
         async with trio.open_nursery() as nursery:
             while True:
-                self._added = trio.Event()
-                for balancer in list(self._balancers.values())[followed:]:
+                for balancer in list(self.balancers.values())[followed:]:
                     work = partial(self._follow, client, balancer)
                     nursery.start_soon(keep_trying, work, partial(_report, balancer))
                     followed += 1
                 await self._added.wait()
 
     def _report(self, error: str) -> None:
-        for balancer in self._balancers.values():
+        for balancer in self.balancers.values():
             _report(balancer, error)
 
 

@@ -1,16 +1,19 @@
 """Balancers follow the registry, and `pick` serves any protocol."""
 
 import os
+import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import trio
 from attrs import evolve
 
-from catalog import AgentConfig, Service, TtlCheck, blocking
+from catalog import AgentConfig, ConfigError, Service, Trust, TtlCheck, blocking
 from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
+from catalog.balancer.connection import AgentAccess
 from catalog.wan.requests import Datacenters
 from tests.catalog.balancer.conftest import PATIENCE, wait_until
 
@@ -108,3 +111,30 @@ async def test_an_exception_ejects_the_instance_and_a_cancellation_does_not():
 
     (seen,) = balancer.statistics()
     assert (True, 2, 1, 0) == (seen.ejected, seen.requests, seen.failures, seen.in_flight)
+
+
+def test_threads_that_begin_together_share_one_balancer_and_one_connection(agent):
+    """So do the first requests of a worker that was just forked."""
+    before = set(threading.enumerate())
+    with Balancers(agent.address) as balancers, ThreadPoolExecutor(8) as threads:
+        found = set(threads.map(balancers.__getitem__, ["web"] * 8))
+        (thread,) = (one for one in set(threading.enumerate()) - before if "balancers" in one.name)
+
+    assert (1, False) == (len(found), thread.is_alive())
+
+
+def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_path):
+    """The guide to access control tells everybody to set CATALOG_TOKEN_FILE."""
+    monkeypatch.setenv("CATALOG_TOKEN_FILE", str(tmp_path / "token"))
+    with pytest.raises(ConfigError, match="CATALOG_TOKEN_FILE cannot be read"):
+        Balancers()
+    (tmp_path / "token").write_text("secret\n")
+    monkeypatch.setenv("CATALOG_TLS_CA", "ca.pem")
+    with pytest.raises(ConfigError, match="set all of CATALOG_TLS_CA"):
+        Balancers()
+    monkeypatch.setenv("CATALOG_TLS_CERT", "cert.pem")
+    monkeypatch.setenv("CATALOG_TLS_KEY", "key.pem")
+
+    access = AgentAccess(None, None, None)
+    assert Trust(Path("ca.pem"), Path("cert.pem"), Path("key.pem")) == access.trust
+    assert ("secret", "other") == (access.token, AgentAccess(None, None, "other").token)

@@ -1,0 +1,85 @@
+"""`Registered` keeps its registration, whatever happens to the agent."""
+
+import asyncio
+import socket
+from contextlib import contextmanager
+
+import pytest
+from attrs import evolve
+
+from catalog import AccessConfig, AgentConfig, Service, TcpCheck, TtlCheck, blocking
+from catalog.balancer import Registered
+from tests.catalog.balancer.conftest import event_loop, wait_until
+
+
+async def nothing(_scope, _receive, _send):
+    """An application without a lifespan."""
+
+
+@pytest.fixture
+def port():
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        yield listening.getsockname()[1]
+
+
+@contextmanager
+def serving(app):
+    """Play the part of a server in the lifespan protocol."""
+    messages = asyncio.Queue()
+
+    async def start():
+        await messages.put({"type": "lifespan.startup"})
+        return asyncio.create_task(app({"type": "lifespan"}, messages.get, asyncio.Queue().put))
+
+    async def stop(task):
+        await messages.put({"type": "lifespan.shutdown"})
+        await task
+
+    with event_loop() as run:
+        task = run(start())
+        try:
+            yield
+        finally:
+            run(stop(task))
+
+
+@pytest.mark.parametrize("has_ttl", [True, False], ids=["TTL", "check by the agent"])
+def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
+    """The agent removes an instance that was critical for long, such as a frozen one."""
+    check = TtlCheck(1.0) if has_ttl else TcpCheck(f"127.0.0.1:{port}", interval=60)
+    service = Service("web", id="a", port=port, checks=[check])
+    with serving(Registered(nothing, service, agent=agent.address)):
+        wait_until(lambda: agent.lookup("web").instances)
+        agent.deregister("a")
+        wait_until(lambda: agent.lookup("web").instances)
+
+    assert not agent.lookup("web").instances
+
+
+def test_the_registration_outlives_its_agent(port, unused_address):
+    """The new agent has lost everything."""
+    address = unused_address.replace("127.0.0.1", "127.0.0.2")
+    service = Service("web", address="127.0.0.1", port=port)
+    with serving(Registered(nothing, service, agent=address)):
+        for _ in range(2):
+            with blocking.open_catalog(AgentConfig.dev(bind=address)) as agent:
+                wait_until(lambda: agent.lookup("web").instances)
+
+
+def test_a_provider_without_permission_says_so(port, caplog):
+    """It keeps trying, because its policy may still be on its way."""
+    acl = AccessConfig(enabled=True, default_policy="deny")
+    with (
+        blocking.open_catalog(evolve(AgentConfig.dev(bind="127.0.0.1:0"), acl=acl)) as agent,
+        serving(Registered(nothing, Service("web", port=port), agent=agent.address)),
+    ):
+        wait_until(lambda: "trying again after an error: Permission denied" in caplog.text)
+
+
+async def test_a_server_without_the_lifespan_protocol_gets_one_warning(caplog):
+    """Otherwise nobody would know why the service is missing."""
+    app = Registered(nothing, Service("web", port=80))
+    for _ in range(2):
+        await app({"type": "http"}, None, None)
+
+    assert 1 == caplog.text.count("'web' is not registered")
