@@ -22,6 +22,7 @@ from attrs import evolve
 
 import catalog
 from catalog.balancer.connection import AgentAccess, Background
+from catalog.features.local import LocalService
 
 log = logging.getLogger("catalog")
 
@@ -174,11 +175,13 @@ class _Registration:
         await _wait_listening(service.address or node, service.port)
         ttls = [check.ttl for check in service.checks if isinstance(check, catalog.TtlCheck)]
         async with client.registered(service):
-            while ttls:
+            while True:  # after `NotRegistered` the caller starts again
                 with suppress(catalog.Unavailable, catalog.Indeterminate):  # the agent restarts
-                    await client.heartbeat(service.id)
-                await trio.sleep(min(ttls) / 3)
-            await trio.sleep_forever()
+                    if ttls:
+                        await client.heartbeat(service.id)
+                    elif await client.ask(LocalService(service.id)) is None:
+                        raise catalog.NotRegistered(f"the agent has removed {service.id!r}")
+                await trio.sleep(min(ttls, default=TTL_SECONDS) / 3)
 
 
 async def _wait_listening(host: str, port: int) -> None:

@@ -271,8 +271,6 @@ class Autopilot:
 
     def outage(self) -> str:
         """Describe why there is no leader: for how long, who votes, and why some cannot."""
-        if exclusion := self._exclusion():
-            return exclusion
         now = trio.current_time()
         if self._server.leader is not None:
             since = " that a majority confirms"
@@ -280,7 +278,7 @@ class Autopilot:
             since = f" since this one started {now - self._begun:.0f} s ago"
         else:
             since = f" for {now - self._leader_lost:.0f} s"
-        voters, loss = self._members.voters, self._describe_loss()
+        voters, loss = self._members.voters, self._describe_loss() or self._exclusion()
         missing = [f"{name} {why}" for name in voters if (why := self._absence(name))]
         return (
             f"the servers have had no leader{since}; voters: {', '.join(voters) or 'unknown'}; "

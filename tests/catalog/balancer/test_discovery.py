@@ -5,7 +5,6 @@ import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 import trio
@@ -123,18 +122,19 @@ def test_threads_that_begin_together_share_one_balancer_and_one_connection(agent
     assert (1, False) == (len(found), thread.is_alive())
 
 
-def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_path):
+def test_the_variables_of_the_command_line_are_the_defaults(monkeypatch, tmp_path, issue):
     """The guide to access control tells everybody to set CATALOG_TOKEN_FILE."""
     monkeypatch.setenv("CATALOG_TOKEN_FILE", str(tmp_path / "token"))
     with pytest.raises(ConfigError, match="CATALOG_TOKEN_FILE cannot be read"):
         Balancers()
+    files = issue("user.dc1.catalog")
     (tmp_path / "token").write_text("secret\n")
-    monkeypatch.setenv("CATALOG_TLS_CA", "ca.pem")
+    monkeypatch.setenv("CATALOG_TLS_CA", str(files["tls_ca"]))
     with pytest.raises(ConfigError, match="set all of CATALOG_TLS_CA"):
         Balancers()
-    monkeypatch.setenv("CATALOG_TLS_CERT", "cert.pem")
-    monkeypatch.setenv("CATALOG_TLS_KEY", "key.pem")
+    monkeypatch.setenv("CATALOG_TLS_CERT", str(files["tls_cert"]))
+    monkeypatch.setenv("CATALOG_TLS_KEY", str(files["tls_key"]))
 
     access = AgentAccess(None, None, None)
-    assert Trust(Path("ca.pem"), Path("cert.pem"), Path("key.pem")) == access.trust
+    assert Trust(files["tls_ca"], files["tls_cert"], files["tls_key"]) == access.trust
     assert ("secret", "other") == (access.token, AgentAccess(None, None, "other").token)
