@@ -27,7 +27,7 @@ RECORD_BYTES: Final = 256
 _COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
 
 
-def size_of(value: object) -> int:
+def size_of(value: Any) -> int:
     """Return about the bytes that a value has in a command or a result."""
     size, values = 0, [value]
     while values:
@@ -51,7 +51,7 @@ def size_of(value: object) -> int:
     return size
 
 
-def _filled_fields(record: object) -> dict[str, Any]:
+def _filled_fields(record: Any) -> dict[str, Any]:
     """Return the fields that neither have their default nor are empty."""
     return {
         name: value
@@ -60,7 +60,7 @@ def _filled_fields(record: object) -> dict[str, Any]:
     }
 
 
-def _is_empty(value: object) -> bool:
+def _is_empty(value: Any) -> bool:
     if field_names(value.__class__) is not None:
         return not _filled_fields(value)
     return (value.__class__ in SCALARS or isinstance(value, (Mapping, *_COLLECTIONS))) and not value

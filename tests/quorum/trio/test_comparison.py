@@ -382,7 +382,7 @@ async def test_two_releases_raise_no_alarm(autojump_clock, caplog, releases, wri
 
 async def test_two_releases_of_the_values_in_a_battery_raise_no_alarm(autojump_clock):
     """`Leases` stores the size of its history."""
-    machines = (Leases[kind]() for kind in (Item, Item, NewItem))
+    machines = iter((Leases[Item](), Leases[Item](), Leases[NewItem]()))
     async with running(machines.__next__) as (cluster, _, _):
         await cluster.replicas["a"].do(Leases.put, "key", Item("tea"))
         await trio.sleep(5)
