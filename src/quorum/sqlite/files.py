@@ -138,7 +138,7 @@ class Files:
     # Snapshots.
 
     def copy(self, reader: sqlite3.Connection, path: Path) -> None:
-        """Write the state that a reader sees to a new file, and check its structure."""
+        """Write the state that a reader sees to a new file, and check the pages of its tables."""
         with closing(RealDisk().create(path)) as file, closing(sqlite3.connect(path)) as copy:
 
             def after_step(*_: int) -> None:
@@ -149,11 +149,11 @@ class Files:
             copy.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
             ((page_bytes,),) = reader.execute("PRAGMA page_size")
             reader.backup(copy, pages=SNAPSHOT_SYNC_BYTES // page_bytes, progress=after_step)
-            copy.set_progress_handler(self._is_abandoned, CANCEL_STEPS)
-            copy.execute("PRAGMA ignore_check_constraints = ON")
-            ((verdict,),) = copy.execute("PRAGMA quick_check(1)")
-        if verdict != "ok":
-            raise sqlite3.DatabaseError(f"the database is damaged: {verdict}")
+            # `PRAGMA quick_check` would read backwards, which takes minutes without a warm cache.
+            copy.execute("PRAGMA cell_size_check = ON")
+            for table in tables(copy, "table", "shadow"):
+                _check_cancelled()
+                copy.execute(f"SELECT count(*) FROM {table} NOT INDEXED").fetchall()  # noqa: S608
 
     def receive(self, chunks: Iterable[bytes]) -> None:
         """Write a snapshot beside the database."""
@@ -177,6 +177,12 @@ class Files:
             old, self.writer = self.writer, self._connect()
         old.close()
         self._delete_others()
+
+
+def tables(connection: sqlite3.Connection, *kinds: str) -> list[str]:
+    """Return the quoted names of the tables of these kinds (see `PRAGMA table_list`), sorted."""
+    rows = connection.execute("SELECT name, type FROM pragma_table_list WHERE schema = 'main'")
+    return sorted('"' + name.replace('"', '""') + '"' for name, kind in rows if kind in kinds)
 
 
 def _check_cancelled() -> None:

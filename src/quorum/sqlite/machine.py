@@ -32,7 +32,7 @@ from quorum.machine.session_snapshot import Row
 from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
 from quorum.sqlite.connection import PREFIX, Connection
-from quorum.sqlite.files import Files
+from quorum.sqlite.files import Files, tables
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -294,14 +294,10 @@ def _without_layout(sql: str) -> str:
 def _content(reader: sqlite3.Connection, opened: AbstractContextManager[Any]) -> Iterator[bytes]:
     """Yield the definitions and rows of the application's tables, and then close the reader."""
     with opened:
-        tables = reader.execute(
-            "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', "
-            "'virtual') AND name NOT GLOB 'sqlite_s[ct]*' AND name NOT GLOB ? ORDER BY name",
-            (f"{PREFIX}*",),
-        ).fetchall()
         queries = ["SELECT name, sql FROM sqlite_schema ORDER BY name"]
-        quoted = [name.replace('"', '""') for (name,) in tables]
-        queries += [f'SELECT * FROM "{name}" NOT INDEXED' for name in quoted]  # noqa: S608 - quoted
+        for table in tables(reader, "table", "virtual"):
+            if not table.startswith((f'"{PREFIX}', '"sqlite_schema', '"sqlite_stat')):
+                queries.append(f"SELECT * FROM {table} NOT INDEXED")  # noqa: S608, PERF401 - quoted
         reader.text_factory = bytes  # SQLite allows text that is not UTF-8
         chunk = bytearray()
         for query in queries:

@@ -194,10 +194,14 @@ async def test_a_damaged_database_is_not_copied(nursery, tmp_path):
     cluster = await start_cluster(nursery, tmp_path, names=("ann",))
     await fill(cluster.replicas["ann"])
     await cluster.stop("ann")
-    damage = "UPDATE sqlite_schema SET rootpage = 4 WHERE name = 'codes'"  # the page of `items`
-    change_file(tmp_path / "ann", f"PRAGMA writable_schema = ON; {damage}")
+    change_file(tmp_path / "ann", "PRAGMA wal_checkpoint")
+    (path,) = tmp_path.glob("ann/state/*.sqlite")
+    data = bytearray(path.read_bytes())
+    page = data.index(ITEMS[0].encode()) // 4096 * 4096
+    data[page : page + 100] = bytes(100)
+    path.write_bytes(data)
     await cluster.start("ann")
-    with pytest.raises(SnapshotFailed, match=r"damaged|malformed"):
+    with pytest.raises(SnapshotFailed, match="malformed"):
         await (await cluster.leader()).backup(tmp_path / "backup")
 
 
