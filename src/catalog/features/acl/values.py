@@ -1,7 +1,7 @@
 """Tokens, policies and roles, and the commands that change them.
 
 A token is what a caller presents. It has policies, directly and through its roles. An identity
-stands for the usual policy of a service or a node. `catalog.access` decides with these values.
+stands for the usual policy of a service or a node. The authorizer decides with these values.
 """
 
 from __future__ import annotations
