@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import trio
 import trustme
-from attrs import define, field
+from attrs import define, evolve, field
 
 import catalog
 import quorum
@@ -56,8 +56,8 @@ class Servers:
     def start(self, name: str, address: str = "", **settings: Any) -> None:
         """Start a server in the background."""
         self.addresses[name], self.scopes[name] = address or free_address(), trio.CancelScope()
-        seeds = list(self.addresses.values())
-        config = AgentConfig(name, bind=self.addresses[name], join=seeds, **FAST, **settings)
+        settings = FAST | {"join": list(self.addresses.values())} | settings
+        config = AgentConfig(name, bind=self.addresses[name], **settings)
         self.nursery.start_soon(self._run, config)
 
     async def _run(self, config: AgentConfig) -> None:
@@ -105,6 +105,32 @@ async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventu
     servers.start("a", bootstrap_expect=1)
     async with quorum.connect([servers.addresses["a"]], timeout=20) as client:
         assert 1 == await client.do(Counter.add, 1)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tmp_path, is_removed):
+    """It knows no other address. Its cluster calls it, also after it has been removed."""
+    servers = Servers(nursery)
+    gossip = evolve(FAST["gossip"], reconnect_interval=600.0)
+    servers.start("a", bootstrap_expect=1, data_dir=tmp_path / "old", join=[], gossip=gossip)
+    for name in "bc":
+        servers.start(name, join=[servers.addresses["a"]], gossip=gossip)
+    async with quorum.connect([servers.addresses["b"]], timeout=40) as client:
+
+        async def has_voters(*names: str) -> bool:
+            return names == (await client.status()).members.voters
+
+        await eventually(lambda: has_voters("a", "b", "c"))
+        await client.do(Counter.add, 42)
+        servers.scopes["a"].cancel()
+        await trio.sleep(0.2)
+        if is_removed:
+            await eventually(lambda: has_voters("b", "c"))
+
+    address = servers.addresses["a"]
+    servers.start("a", address, bootstrap_expect=1, data_dir=tmp_path / "new", join=[])
+    async with quorum.connect([address], timeout=40) as client:
+        assert 42 == await client.read(Counter.get)
 
 
 async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, caplog):

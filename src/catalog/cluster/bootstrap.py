@@ -17,6 +17,10 @@ it publishes it by gossip:
 If two servers lock different sets, neither set is ever agreed. No cluster starts then, and the log
 says what to do.
 
+A sole founder (N is 1) needs no other server, so it could overlook that it has lost its disk, and
+that its cluster lives on. It therefore listens for calls of that cluster before step 3. If gossip
+shows one meanwhile, it gives up its set, on which nobody else depends, and joins.
+
 A server that lacks a feature of another one is not counted in step 1, because it could not apply
 the entries of that feature.
 
@@ -105,7 +109,7 @@ class Pending:
 
 
 def advance(
-    state: BootstrapState, expect: int, known: Iterable[KnownAgent]
+    state: BootstrapState, expect: int, known: Iterable[KnownAgent], *, expects_call: bool = False
 ) -> tuple[BootstrapState, Pending | None]:
     """Take the steps that are possible; return the progress, and what to wait for (`None`: done).
 
@@ -115,20 +119,25 @@ def advance(
             only joins an existing cluster.
         known: all servers of its data centre in gossip, including itself, failed ones, and those
             that have left.
+        expects_call: a former cluster of this server calls it, or has not had the time to.
 
     """
     by_name = sorted(known, key=lambda one: one.name)
     if state.agreed:
         return state, None
     servers = [one for one in by_name if one.alive]
+    me = state.me.name
+    members = [one for one in by_name if one.metadata.agreed and one.name != me]
+    if members and len(state.voters) <= 1:
+        return evolve(state, voters=()), _join(me, members)
     if not state.voters:
-        me = state.me.name
-        members = [one for one in by_name if one.metadata.agreed and one.name != me]
-        if members:
-            return state, _join(me, members)
         state, waits = _lock(state, expect, servers)
         if waits is not None:
             return state, waits
+    if expects_call and len(state.voters) == 1:
+        return state, Pending(
+            f"{me} has no data, and starts a new cluster once no server of a former one calls it"
+        )
     return _agree(state, servers)
 
 

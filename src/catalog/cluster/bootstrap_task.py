@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import cycle
-from math import inf
 from typing import Final
 
 import trio
@@ -25,6 +24,7 @@ from catalog.cluster.operator import AddServer, Peers
 from catalog.config.agent import AgentConfig, format_address
 from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.rpc.connections import Connections
+from catalog.rpc.network import Network
 from quorum.net.link import Link
 
 log = logging.getLogger("catalog")
@@ -35,6 +35,8 @@ JOIN_SECONDS_MAX: Final = 15.0
 """Limit for one server's answer: it may have to wait for a leader first."""
 LOOK_SECONDS, LOOK_SECONDS_MAX = 0.05, 2.0
 """Pause between two requests for the Raft configuration, and the limit for an answer."""
+CALL_SECONDS, CALL_SECONDS_MAX = 0.25, 1.0
+"""Pause between two calls to a sole founder that is gone, and the limit for its answer."""
 LOGGED_MAX: Final = 8
 """The number of recent messages that are not logged again."""
 
@@ -47,7 +49,7 @@ class BootstrapTask:
     _home: DataDirectory
     _gossip: rumor.Agent
     _agents: KnownAgents
-    _connections: Connections
+    _network: Network
     _refusal: str = ""
     """The reason why the last request to join failed."""
     _logged: deque[str] = Factory(lambda: deque(maxlen=LOGGED_MAX))
@@ -59,7 +61,7 @@ class BootstrapTask:
             waiting((waits.servers and self._refusal) or waits.text)
             if await self._join(waits.servers, waiting):
                 continue
-            with trio.move_on_after(JOIN_SECONDS if waits.servers else inf):
+            with trio.move_on_after(JOIN_SECONDS if waits.servers else CALL_SECONDS):
                 await self._agents.wait_change()
         return self._home.state
 
@@ -72,16 +74,18 @@ class BootstrapTask:
                 for known in self._agents.known.values()
                 if known.server and known.metadata.datacenter == config.datacenter
             ]
-            state, waits = advance(home.state, config.bootstrap_expect, servers)
+            state, waits = advance(
+                home.state,
+                config.bootstrap_expect,
+                servers,
+                expects_call=self._network.expects_call,
+            )
             if state == home.state:
                 return waits
             await self._save(state)
-            log.info(
-                "%s: the initial voters %s %s",
-                config.name,
-                ", ".join(voter.name for voter in state.voters),
-                "have agreed" if state.agreed else "are chosen",
-            )
+            if names := ", ".join(voter.name for voter in state.voters):
+                step = "have agreed" if state.agreed else "are chosen"
+                log.info("%s: the initial voters %s %s", config.name, names, step)
 
     async def _join(self, servers: tuple[str, ...], waiting: Callable[[str], None]) -> bool:
         """Ask these servers, one after the other, to be admitted; return whether one did."""
@@ -92,7 +96,7 @@ class BootstrapTask:
                 continue
             request = AddServer(self._config.name, known.metadata.digest, features)
             try:
-                admission = await self._connections.call(
+                admission = await self._network.connections.call(
                     known.address, request, timeout=JOIN_SECONDS_MAX
                 )
             except (CatalogError, ValueError) as error:
@@ -142,6 +146,25 @@ async def follow_servers(name: str, home: DataDirectory, agents: KnownAgents, li
                 raise AgentFailed(str(error)) from error
             continue  # there may have been changes meanwhile
         await agents.wait_change()
+
+
+async def call_founders(gossip: rumor.Agent, agents: KnownAgents) -> None:
+    """Keep calling the servers that are gone, and that would bootstrap alone with an empty disk.
+
+    Raft stops calling a server when it is removed, and gossip tries failed members too rarely.
+    """
+    while True:
+        gone = {
+            name: one.address
+            for name, one in agents.known.items()
+            if one.metadata.expect == 1 and not one.alive and name != gossip.name
+        }
+        if not gone or not agents.me.alive:
+            await agents.wait_change()
+            continue
+        with trio.move_on_after(CALL_SECONDS_MAX), suppress(rumor.JoinFailed, rumor.AgentClosed):
+            await gossip.rejoin(gone)
+        await trio.sleep(CALL_SECONDS)
 
 
 async def wait_removed(name: str, agents: KnownAgents, connections: Connections) -> None:

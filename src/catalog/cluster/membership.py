@@ -25,7 +25,12 @@ from attrs import Factory, evolve, frozen
 import quorum
 import rumor
 from catalog.cluster.bootstrap import BootstrapState
-from catalog.cluster.bootstrap_task import BootstrapTask, follow_servers, wait_removed
+from catalog.cluster.bootstrap_task import (
+    BootstrapTask,
+    call_founders,
+    follow_servers,
+    wait_removed,
+)
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.join import join_cluster, other_datacenter
 from catalog.cluster.keyring import load_keyring
@@ -96,10 +101,11 @@ class Membership:
         `waiting` is called with a description of what the server waits for.
         """
         config, home, network = self.config, self._home, self._network
-        task = BootstrapTask(config, home, self.gossip, self.agents, network.connections)
+        task = BootstrapTask(config, home, self.gossip, self.agents, network)
         state = await task.run(waiting)
         links = network.open_links(state.cluster_id)
         self._nursery.start_soon(follow_servers, config.name, home, self.agents, links)
+        self._nursery.start_soon(call_founders, self.gossip, self.agents)
         return RaftSetup(state, home.open_storage(), links)
 
     async def leave(self, *, voter: bool) -> None:

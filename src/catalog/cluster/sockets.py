@@ -6,10 +6,12 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
+import trio
 from attrs import define
 
 import quorum
 import rumor
+from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.raft_tls import ServersOnly
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.agent import Address, AgentConfig, parse_address
@@ -39,6 +41,7 @@ class SocketNetwork:
     config: AgentConfig
     trust: Trust | None
     gossip: rumor.Agent | None = None
+    _gossip_began: float = 0.0
 
     @property
     def incoming(self) -> int:
@@ -50,9 +53,20 @@ class SocketNetwork:
         """See `Network.waiting`."""
         return self.serving.waiting
 
+    @property
+    def expects_call(self) -> bool:
+        """See `Network.expects_call`. Raft calls a member, and `call_founders` one that is gone."""
+        config = self.config
+        if config.data_dir is None or not parse_address(config.bind)[1]:
+            return False  # it has no disk to lose, or nobody knows its port
+        seconds = 2 * (config.raft.election_timeout + CALL_SECONDS)
+        is_early = trio.current_time() < self._gossip_began + seconds
+        return is_early or QUORUM_MAGIC in self.listener.held
+
     @asynccontextmanager
     async def open_gossip(self, name: str, **settings: Any) -> AsyncIterator[rumor.Agent]:
         """See `Network.open_gossip`."""
+        self._gossip_began = trio.current_time()
         try:
             async with rumor.open_agent(
                 name,

@@ -88,6 +88,8 @@ class SharedListener:
                 self._protocols[magic].ready.set()
         self._protocols |= {alias: self._protocols[one] for alias, one in (aliases or {}).items()}
         self._peeking = 0
+        self.held: list[bytes] = []
+        """The first bytes of each connection that waits until its protocol is ready."""
         host, port, *_ = listener.socket.getsockname()
         self.address: Address = (host, port)
         """The address with the actual port number."""
@@ -122,9 +124,11 @@ class SharedListener:
                 magic = await _peek(stream)
             protocol = self._protocols.get(magic)
             if protocol is not None:
+                self.held.append(magic)
                 with trio.move_on_after(HOLD_SECONDS_MAX):
                     await protocol.ready.wait()
                     accepted = protocol.offer(stream)
+                self.held.remove(magic)
             elif magic:
                 log.warning(
                     "a connection that began with %r was closed: this port speaks only the agents' "

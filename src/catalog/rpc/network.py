@@ -28,6 +28,10 @@ class Network(Protocol):
     def waiting(self) -> int:
         """The number of their requests that wait for a change (blocking queries)."""
 
+    @property
+    def expects_call(self) -> bool:
+        """True while a former cluster of this server calls it, or has not had the time to."""
+
     def open_gossip(self, name: str, **settings: Any) -> AbstractAsyncContextManager[rumor.Agent]:
         """Open the gossip agent; the settings are those of `rumor.open_agent`."""
 

@@ -158,6 +158,11 @@ class Transports:
         open_port = self._network.gossip.open_port
         return rumor.open_agent(name, bind=self._address, open_port=open_port, **settings)
 
+    @property
+    def expects_call(self) -> bool:
+        """False: a node of the model never loses its disk."""
+        return False
+
     def open_links(self, _cluster_id: str) -> quorum.Link:
         """Return the links of the Raft server."""
         return self._network.raft.link(self._name)

@@ -56,6 +56,20 @@ def test_a_single_server_bootstraps_at_once():
     assert waits is None
 
 
+def test_a_sole_founder_that_expects_a_call_joins_the_cluster_that_it_finds():
+    """Another empty server that appears meanwhile does not keep it from starting."""
+    alone, other = fresh("a", "b")
+    state, waits = advance(alone, 1, [known(alone, 1)], expects_call=True)
+    assert waits is not None
+    assert not state.agreed
+    assert advance(state, 1, [known(state, 1), known(other, 1)])[0].agreed
+
+    living, _ = advance(other, 1, [known(other, 1)])
+    state, waits = advance(state, 1, [known(state, 1), known(living, 1)])
+    assert waits is not None
+    assert (alone, ("b",)) == (state, waits.servers)
+
+
 def test_the_bootstrap_waits_for_missing_servers():
     """It says how many are missing, and that is no problem yet."""
     a, b, _ = fresh("a", "b", "c")
