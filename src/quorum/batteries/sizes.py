@@ -1,7 +1,9 @@
 """An estimate of a value's size that is the same on every replica, for limits in bytes.
 
 It decides what a command does, so two releases of a class must agree on it, too. A field that only
-the newer one has keeps its default until the upgrade. So defaults and empty fields do not count.
+the newer one has keeps its default until the upgrade. So a default does not count.
+A factory is never called, because its result may depend on the machine. Instead, a field with a
+factory counts only if its contents exceed `RECORD_BYTES`.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ from typing import Any, Final
 import attrs
 
 from quorum.machine.custom_types import CUSTOM_TYPES
-from quorum.machine.object_graph import SCALARS, field_names
+from quorum.machine.object_graph import field_names
 from quorum.machine.pydantic_models import is_model
+from quorum.machine.records import field_defaults
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""
@@ -25,11 +28,20 @@ RECORD_BYTES: Final = 256
 """The size of all fields of a record that do not count. Never change it, either."""
 
 _COLLECTIONS: Final = (list, tuple, deque, set, frozenset)
+_REQUIRED: Final = object()
+_COMPUTED: Final = object()
+"""Stands for a default that a factory or a converter makes."""
 
 
 def size_of(value: Any) -> int:
     """Return about the bytes that a value has in a command or a result."""
-    size, values = 0, [value]
+    contents, records = _measure(value)
+    return contents + records * RECORD_BYTES
+
+
+def _measure(value: Any) -> tuple[int, int]:
+    """Return the size of a value's contents, and the number of records in it."""
+    size, records, values = 0, 0, [value]
     while values:
         value = values.pop()
         size += VALUE_BYTES
@@ -46,31 +58,37 @@ def size_of(value: Any) -> int:
         elif isinstance(value, _COLLECTIONS):
             values += value
         elif field_names(value.__class__) is not None:
-            size += RECORD_BYTES
-            values.append(_filled_fields(value))
-    return size
-
-
-def _filled_fields(record: Any) -> dict[str, Any]:
-    """Return the fields that neither have their default nor are empty."""
-    return {
-        name: value
-        for name, default in _defaults(record.__class__).items()
-        if (value := getattr(record, name)) != default and not _is_empty(value)
-    }
-
-
-def _is_empty(value: Any) -> bool:
-    if field_names(value.__class__) is not None:
-        return not _filled_fields(value)
-    return (value.__class__ in SCALARS or isinstance(value, (Mapping, *_COLLECTIONS))) and not value
+            records += 1
+            for name, default in _defaults(value.__class__).items():
+                item = getattr(value, name)
+                if default is _COMPUTED:
+                    contents, inner = _measure(item)
+                    if contents > RECORD_BYTES:
+                        size, records = size + VALUE_BYTES + len(name) + contents, records + inner
+                elif default is _REQUIRED or item != default:
+                    values += (name, item)
+    return size, records
 
 
 @cache
 def _defaults(kind: Any) -> dict[str, object]:
-    """Return the default of each field. A factory is not called: it may depend on the machine."""
+    """Return the default of each field, or `_REQUIRED`, or `_COMPUTED`."""
+    return {
+        name: _REQUIRED if make is None else _fixed_default(kind, name)
+        for name, make in field_defaults(kind).items()
+    }
+
+
+def _fixed_default(kind: Any, name: str) -> object:
+    """Return the default of a field that is not required, or `_COMPUTED`."""
     if is_model(kind):
-        known = {name: each.default for name, each in kind.model_fields.items()}
-        return dict.fromkeys(field_names(kind) or ()) | known
-    fields = attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind)
-    return {each.name: each.default for each in fields}
+        field = kind.model_fields.get(name)
+        is_computed = field is None or field.default_factory is not None
+    elif attrs.has(kind):
+        field = attrs.fields_dict(kind)[name]
+        has_factory = type(field.default) is attrs.Factory
+        is_computed = has_factory or field.converter is not None or field.default is attrs.NOTHING
+    else:
+        (field,) = (each for each in dataclasses.fields(kind) if each.name == name)
+        is_computed = field.default is dataclasses.MISSING
+    return _COMPUTED if is_computed else field.default

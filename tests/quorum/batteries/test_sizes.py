@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import dataclass
+from uuid import UUID, uuid4
 
 from attrs import field, frozen
-from pydantic import BaseModel
+from pydantic import BaseModel, Field
 
 from quorum import register_type
 from quorum.batteries import Leases, Queue
@@ -38,14 +40,34 @@ class NewJob:
     attempts: int = field(factory=int)
     tags: set[str] = field(factory=set)
     options: Options = field(factory=Options)
+    regions: list[str] = field(factory=lambda: ["eu", "us"])
+    fallback: Options = field(factory=lambda: Options(5))
+    key: UUID = field(factory=uuid4)
+    steps: list[int] = field(default=(1, 2), converter=list)
 
 
 def test_two_releases_agree_on_a_size():
-    """Otherwise their histories and results would differ. A new field counts once it is used."""
+    """Otherwise their histories and results would differ. A factory may make any small value."""
     parts = {"a": [b"text"]}
     assert size_of(Job(parts)) == size_of(NewJob(parts))
-    for used in ({"owner": "ann"}, {"tags": {"urgent"}}, {"options": Options(4)}):
+    for used in ({"owner": "ann"}, {"tags": {"x" * 300}}, {"options": Options(1 << 4000)}):
         assert size_of(Job(parts)) < size_of(NewJob(parts, **used))
+
+
+def test_two_releases_agree_on_the_size_of_models_and_dataclasses():
+    """Their factories are treated like those of attrs."""
+
+    class Old(BaseModel):
+        name: str
+
+    class New(Old):
+        regions: list[str] = Field(default_factory=lambda: ["eu"])
+
+    @dataclass
+    class NewOptions(Options):
+        regions: list[str] = dataclasses.field(default_factory=lambda: ["eu"])
+
+    assert size_of([Old(name="a"), Options(4)]) == size_of([New(name="a"), NewOptions(4)])
 
 
 def test_the_size_includes_all_contents():
