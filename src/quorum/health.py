@@ -71,6 +71,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
         return "the disk has stalled: a write is under way for longer than disk_grace"
     if statistics.difference is not None and statistics.difference.outvoted:
         return str(statistics.difference)
+    if statistics.awaits_comparison:
+        return "its state differed from that of the majority, and has not been compared again yet"
     if statistics.leader is None:
         return _why_no_leader(statistics)
     if not statistics.caught_up:

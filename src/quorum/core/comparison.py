@@ -15,7 +15,8 @@ Each server judges itself, at each index for which others have a digest too:
   one is right. So a difference never stops a majority.
 
 A restart makes an outvoted server forget the finding, but may not repair it. So the others remember
-it, and the leader refuses that server's reads and commands until the next comparison.
+it. Until the next comparison the leader refuses that server's reads and commands, and reminds it of
+the finding, so that it is not ready.
 """
 
 from __future__ import annotations
@@ -58,16 +59,27 @@ def exchange_if_due(state: State) -> None:
         return
     comparison.next_exchange = state.now + state.config.election_timeout
     comparison.others = {n: row for n, row in comparison.others.items() if n in state.peers}
-    message = Digests(state.term, (_own_row(state), *comparison.others.values()))
+    rows = (_own_row(state), *comparison.others.values())
     for name in state.peers:
-        state.send(name, message)
+        state.send(name, Digests(state.term, rows, is_outvoted(state, name)))
     if state.outvoted:
         _hand_over(state)
+
+
+def remind_outvoted(state: State) -> None:
+    """On the leader: tell outvoted followers so, before any entries that could make them ready."""
+    for name in state.comparison.outvoted_peers:
+        if is_outvoted(state, name):
+            state.send(name, Digests(state.term, (), outvoted=True))
 
 
 def on_digests(state: State, sender: NodeId, message: Digests) -> None:
     """Note the digests of a follower, or all that the leader knows, and compare ours with them."""
     comparison = state.comparison
+    if message.outvoted or sender == state.leader:  # a reminder may be a leader's first message
+        comparison.was_outvoted = message.outvoted
+    if not message.rows:
+        return
     rows = {row.server: row for row in message.rows if row.server != state.id}
     if sender == state.leader:
         comparison.others = rows

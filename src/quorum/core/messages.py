@@ -475,6 +475,8 @@ class Digests:
 
     term: Term
     rows: tuple[ServerDigests, ...]
+    outvoted: bool = False
+    """The leader knows that the receiver differed from the majority when it was last compared."""
 
 
 Message: TypeAlias = (

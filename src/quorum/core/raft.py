@@ -370,6 +370,8 @@ class Raft:
         """Emit the effects for all events of this step."""
         state = self._state
         if state.is_leader:
+            if state.comparison.outvoted_peers:
+                comparison.remind_outvoted(state)
             self._lead()
         if state.transfer is not None:
             transfer.pursue(state, state.transfer)

@@ -116,6 +116,8 @@ class Comparison:
     agreed: Index = 0
     """The newest index at which our state had a majority."""
     difference: Difference | None = None
+    was_outvoted: bool = False
+    """The leader says that our state differed from the majority's when it was last compared."""
     outvoted_peers: dict[NodeId, ServerId] = field(factory=dict)
     """The voters whose states were last seen to differ from the majority's, with their disks."""
     results: dict[NodeId, tuple[tuple[Index, Index], Index, int]] = field(factory=dict)

@@ -68,6 +68,8 @@ class Statistics:
     """How this server's state differs from that of others; None if it is not known to."""
     outvoted: tuple[NodeId, ...] = ()
     """The other voters whose states were last seen to differ from that of the majority."""
+    awaits_comparison: bool = False
+    """This server differed from the majority before its restart, and was not compared since."""
 
 
 def statistics_of(state: State) -> Statistics:
@@ -106,6 +108,7 @@ def statistics_of(state: State) -> Statistics:
         cluster_id=log.members.cluster_id,
         compared=state.comparison.agreed,
         difference=state.comparison.difference,
+        awaits_comparison=state.comparison.was_outvoted and not state.comparison.decided,
         outvoted=tuple(
             name
             for name, disk in log.members.server_ids

@@ -124,7 +124,7 @@ _READ_INDEX_BODY = struct.Struct("<BBQQ")
 _READ_INDEX_REPLY_BODY = struct.Struct("<BBQQBQ")
 _FORWARD_BODY = struct.Struct("<BBQQBBQ")
 _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
-_DIGESTS_BODY = struct.Struct("<BBQH")
+_DIGESTS_BODY = struct.Struct("<BBQHB")
 _DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
 _HELLO_BODY = struct.Struct("<BBBBBBBB")
@@ -197,8 +197,8 @@ def _encode(message: Message) -> bytes:
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
             return head + refusal.encode()
-        case Digests(term, rows):
-            head = _DIGESTS_BODY.pack(VERSION, _DIGESTS, term, len(rows))
+        case Digests(term, rows, outvoted):
+            head = _DIGESTS_BODY.pack(VERSION, _DIGESTS, term, len(rows), outvoted)
             return head + b"".join(map(_pack_row, rows))
         case _:
             assert_never(message)
@@ -303,7 +303,7 @@ def _read_forward_reply(data: bytes) -> ForwardReply:
 
 
 def _read_digests(data: bytes) -> Digests:
-    _, _, term, row_count = _DIGESTS_BODY.unpack_from(data)
+    _, _, term, row_count, outvoted = _DIGESTS_BODY.unpack_from(data)
     rows, offset = [], _DIGESTS_BODY.size
     while offset < len(data):
         name_length, text_length, count = _DIGESTS_ROW.unpack_from(data, offset)
@@ -318,7 +318,7 @@ def _read_digests(data: bytes) -> Digests:
         rows.append(ServerDigests(name.decode(), text.decode("ascii"), digests))
     if len(rows) != row_count:
         raise ValueError(f"it has the digests of {len(rows)} servers, not of {row_count}")
-    return Digests(term, tuple(rows))
+    return Digests(term, tuple(rows), _boolean(outvoted))
 
 
 _READERS: dict[int, Callable[[bytes], Message]] = {

@@ -147,7 +147,7 @@ async def carries_every_message(make: LinkFactory) -> None:
         AppendReply(3, 9, 5),
         ConfirmLeader(3, 10),
         ConfirmReply(3, 10),
-        Digests(3, (ServerDigests("ann", "Python 3", (Digest(5, bytes(16), 1, 2),)),)),
+        Digests(3, (ServerDigests("ann", "Python 3", (Digest(5, bytes(16), 1, 2),)),), True),
         TimeoutNow(3),
     ]
     async with running(make, "ann", "bob") as (ann, bob):

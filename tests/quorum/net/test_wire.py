@@ -104,7 +104,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
     st.builds(InstallSnapshot, NUMBERS, NUMBERS, MARKS),
     st.builds(ConfirmLeader, NUMBERS, NUMBERS),
     st.builds(ConfirmReply, NUMBERS, NUMBERS),
-    st.builds(Digests, NUMBERS, st.lists(DIGEST_ROWS, max_size=3).map(tuple)),
+    st.builds(Digests, NUMBERS, st.lists(DIGEST_ROWS, max_size=3).map(tuple), st.booleans()),
     st.builds(TimeoutNow, NUMBERS),
     st.builds(ReadIndex, NUMBERS, NUMBERS),
     st.builds(ReadIndexReply, NUMBERS, NUMBERS, st.none() | NUMBERS),

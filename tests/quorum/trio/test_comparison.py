@@ -312,6 +312,23 @@ async def test_a_restart_does_not_let_an_outvoted_server_answer(autojump_clock, 
                 await call(cluster.replicas[victim])
 
 
+@pytest.mark.parametrize("is_repaired", [False, True])
+async def test_a_restarted_outvoted_server_is_ready_only_if_repaired(autojump_clock, is_repaired):
+    """It is not ready for a moment before the next comparison, either."""
+    async with running() as (cluster, leader, (victim, _)):
+        cluster.machines[victim].total += 1000
+        await write(cluster, leader, 3)
+        if not is_repaired:
+            await cluster.servers[victim].take_snapshot()
+        await cluster.stop(victim)
+        await cluster.start(victim)
+        seen = []
+        for _ in range(300):
+            seen.append(check(cluster.servers[victim].statistics()).ready)
+            await trio.sleep(0.01)
+        assert is_repaired == any(seen) == seen[-1]
+
+
 async def test_a_restart_that_repairs_a_server_lets_it_answer(autojump_clock):
     """It has no snapshot, and computes its state from the log."""
     async with running() as (cluster, leader, (victim, _)):
