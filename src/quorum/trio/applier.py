@@ -52,6 +52,10 @@ SLICE_BYTES_MAX = 128 * 1024
 """Entries, and their bytes, that are applied before other tasks may run. A larger entry is a slice
 of its own. Large entries often contain many commands, so their bytes count, too."""
 
+GATHER_SECONDS = 0.005
+"""While nobody here waits for a machine in a thread, entries are collected for so long. A follower
+then needs fewer calls to the thread, and fewer transactions."""
+
 DURABLE_POLL_SECONDS = 0.01
 """How often a machine on disk looks whether the log has adopted the snapshot that it is to get."""
 
@@ -74,6 +78,7 @@ class Applier:
         """The machine has applied all entries up to this one."""
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
+        self._is_gathering = False
         self._durable_index = durable_index
         self._version = 1
         """The version at `index`."""
@@ -106,7 +111,8 @@ class Applier:
     def _enqueue(self, order: Order) -> None:
         """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
         effects = self._effects
-        if self._is_threaded and len(effects) > 1:  # the first one is under way
+        under_way = 0 if self._is_gathering else 1
+        if self._is_threaded and len(effects) > under_way:
             match effects[-1], order:
                 case Apply(first), Apply(second) if _is_one_slice(first):
                     effects.pop()
@@ -157,6 +163,10 @@ class Applier:
                 self._digests.start(nursery, partial(self._order_digest, self._digests))
             while True:
                 await self._has_effects.wait()
+                if self._is_threaded and not len(self._pending) and not self._watchers:
+                    self._is_gathering = True
+                    await trio.sleep(GATHER_SECONDS)
+                    self._is_gathering = False
                 while self._effects:
                     match self._effects[0]:
                         case Apply(entries):
