@@ -57,7 +57,7 @@ class Text(Query[str]):
     name: str
 
     def run(self, db: Store) -> str:
-        return db[db.tables["notes"]].get(self.name).text
+        return str(db[db.tables["notes"]].get(self.name).text)
 
 
 FEATURE = Feature("notes", [NOTES], [Put], [Text])

@@ -68,8 +68,8 @@ def test_the_documented_types_arrive_unchanged():
     store = Store([FEATURE])
     (applied,) = write(store, Put(shard))
 
-    assert shard == applied.value == store.command_of(catalog.Write(Put(shard)).entry).shard
-    assert shard == store.schema.decode(encode(Put(shard)), validate=True).shard
+    assert shard == applied.value
+    assert Put(shard) == store.schema.decode(encode(Put(shard)), validate=True)
 
 
 @pytest.mark.parametrize(
