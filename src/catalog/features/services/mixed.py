@@ -33,6 +33,8 @@ class GossipNames:
 
     def __init__(self, ask: Ask, nursery: trio.Nursery) -> None:
         self.ask = ask
+        self.is_current = False
+        """False if the agent did not answer the last request for the names."""
         self._nursery = nursery
         self._names: frozenset[str] | None = frozenset()
         """See `GossipServices`."""
@@ -67,10 +69,11 @@ class GossipNames:
             try:
                 reply = await self.ask(GossipServices(after=after, wait=WATCH_SECONDS))
             except CatalogError:
+                self.is_current = False
                 known.set()
                 await trio.sleep(RETRY_SECONDS)
                 continue
-            after = reply.index
+            after, self.is_current = reply.index, True
             self._names = None if reply.value is None else frozenset(reply.value)
             for scope, name in self._pending.items():
                 if self._uses_gossip(name):
@@ -93,9 +96,16 @@ class MixedSubscription(Subscription):
         """See `Reply.partial`; of the last lookup."""
 
     async def _request(self, after: int | None, wait: float) -> None:
-        from_servers = partial(super()._request, after, wait)
+        from_servers = partial(self._follow_servers, after, wait)
         if self._merged or not await self._names.unless_gossip(self.name, from_servers):
             await self._look_up(after, min(wait, LOOKUP_SECONDS))
+
+    async def _follow_servers(self, after: int | None, wait: float) -> None:
+        if after is None and not self._names.is_current:  # the servers' list might be a false one
+            local = await self._names.ask(Lookup(self.name, healthy=False, replication=GOSSIP))
+            self._merged = bool(local.value.instances)
+        if not self._merged:
+            await super()._request(after, wait)
 
     async def _look_up(self, after: int | None, wait: float) -> None:
         asked = trio.current_time()

@@ -7,8 +7,10 @@ import trio
 
 import catalog
 import rumor
-from catalog import Service, Status, TtlCheck
+from catalog import STANDARD, Service, Status, TtlCheck, snapshots
+from catalog.api import ScopedCatalog
 from catalog.features.local.registrar import Registrar
+from catalog.testing import open_cluster
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):
@@ -88,3 +90,19 @@ async def test_a_token_does_not_make_the_agent_keep_its_own_services(agents):
     await agent.with_token("secret").register(Service("web"))
 
     assert () == agent.node.part(Registrar).local.saved().services
+
+
+async def test_a_restored_backup_is_corrected_within_seconds(autojump_clock):
+    """It has an instance that has ended and a node that has failed, and lacks a new instance."""
+    async with open_cluster(*STANDARD, servers=1, clients=2) as cluster:
+        server, first, second = (ScopedCatalog(cluster.nodes[one]) for one in ("s1", "c1", "c2"))
+        await first.register(Service("web", "ended"))
+        await second.register(Service("web", "failed"))
+        backup = b"".join([part async for part in snapshots.save(server)])
+        await first.deregister("ended")
+        await first.register(Service("web", "new"))
+        await cluster.crash("c2")
+        await trio.sleep(20)
+        await snapshots.restore(server, backup)
+        await trio.sleep(5)
+        assert ["new"] == [one.service.id for one in (await server.lookup("web")).instances]

@@ -1,0 +1,184 @@
+"""Access control neither hides an outage nor causes one."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+from uuid import uuid4
+
+import dns.message
+import httpx
+import pytest
+import trio
+from attrs import evolve
+from dns.rcode import Rcode
+
+from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
+from catalog.api import ScopedCatalog
+from catalog.errors import TokenNotFound
+from catalog.features.acl import resolver
+from catalog.features.acl.requests import ChangeAccess, ResolveToken
+from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
+from catalog.features.acl.values import Policy, Token
+from catalog.features.local.registrar import Registrar
+from catalog.features.local.requests import Hold, LocalServices
+from catalog.interfaces.dns.server import DnsServer
+from catalog.interfaces.dns.settings import DnsSettings
+from catalog.interfaces.http.app import build_app
+from catalog.interfaces.http.endpoint import Site
+from catalog.testing import open_cluster
+
+ROOT, AGENT = "root", "agent"
+WRITE_WEB = {"service": {"web": {"policy": "write"}}}
+READ_NODES = {"node_prefix": {"": {"policy": "read"}}}
+OWN_NODE = {"node_prefix": {"": {"policy": "write"}}, "service_prefix": {"": {"policy": "read"}}}
+MORTAL = Service("web", checks=[TtlCheck(5.0, status=Status.PASSING)])
+
+
+@pytest.fixture
+def acl() -> AccessConfig:
+    """The service `web` may use gossip."""
+    return AccessConfig(
+        enabled=True, default_policy="deny", initial_management=ROOT, gossip_services=["web"]
+    )
+
+
+@pytest.fixture
+async def cluster(acl, autojump_clock):
+    """A server, and a client agent whose own token may write nodes, but no services."""
+
+    def configure(config):
+        return evolve(config, acl=evolve(acl, agent=ROOT if config.server else AGENT))
+
+    async with open_cluster(*STANDARD, servers=1, configure=configure) as cluster:
+        await trio.sleep(2)
+        await create(cluster, OWN_NODE, AGENT)
+        yield cluster
+
+
+def user(cluster, node: str, secret: str):
+    """Return the catalog of a node for the holder of a token."""
+    return ScopedCatalog(cluster.nodes[node].with_token(secret))
+
+
+async def create(cluster, rules, secret: str) -> Token:
+    """Create a token with these rules."""
+    policy = Policy(str(uuid4()), f"for-{secret}", json.dumps(rules))
+    token = Token(str(uuid4()), secret, policies=[policy.id])
+    for command in (SetPolicy(policy), SetToken(token)):
+        assert (await user(cluster, "s1", ROOT).ask(ChangeAccess(command))).ok
+    return token
+
+
+async def delete(cluster, token: Token) -> None:
+    """Delete a token."""
+    assert (await user(cluster, "s1", ROOT).ask(ChangeAccess(DeleteToken(token.accessor)))).ok
+
+
+async def is_healthy(cluster) -> bool:
+    """Return true if `web` has a healthy instance."""
+    return bool((await user(cluster, "s1", ROOT).lookup("web")).instances)
+
+
+async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster):
+    """The agent removes it, and a heartbeat with a new token brings it back."""
+    token = await create(cluster, WRITE_WEB, "first")
+    await create(cluster, WRITE_WEB, "second")
+    await user(cluster, "c1", "first").register(MORTAL)
+    await delete(cluster, token)
+    assert await is_healthy(cluster)
+    await trio.sleep(6)
+    assert not await is_healthy(cluster)
+    await user(cluster, "c1", "second").heartbeat("web")
+    await trio.sleep(1)
+    assert await is_healthy(cluster)
+    await user(cluster, "c1", ROOT).maintain("web")
+    assert not await is_healthy(cluster)
+
+
+async def test_the_token_of_the_agent_may_end_too(cluster):
+    """The tokens of the service and of its deregistration are enough."""
+    await create(cluster, WRITE_WEB | READ_NODES, "web")
+    web = user(cluster, "c1", "web")
+    await web.register(Service("web"))
+    await delete(cluster, (await user(cluster, "s1", AGENT).ask(ResolveToken())).token)
+    cluster.nodes["c1"].part(Registrar).anti_entropy.compare_soon()
+    await trio.sleep(5)
+    await web.deregister("web")
+    assert not await is_healthy(cluster)
+
+
+async def test_a_deleted_token_registers_nothing_new(cluster):
+    """The client agent still has it in its cache, and must not use another token instead."""
+    token = await create(cluster, WRITE_WEB, "old")
+    await user(cluster, "c1", ROOT).register(Service("web"))
+    await user(cluster, "c1", ROOT).drain("web")
+    await user(cluster, "c1", "old").ask(LocalServices())
+    await delete(cluster, token)
+    with pytest.raises(TokenNotFound):
+        await user(cluster, "c1", "old").register(Service("web", port=1))
+    await trio.sleep(5)
+    assert not await is_healthy(cluster)
+
+
+@pytest.mark.parametrize("idle", [1.0, 600.0], ids=["idle", "in-use"])
+async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(cluster, monkeypatch, idle):
+    """It asks first, or it has noticed the deletion in the background."""
+    monkeypatch.setattr(resolver, "IDLE_SECONDS", idle)
+    monkeypatch.setattr(resolver, "KNOWN_SECONDS", 4.0)
+    token = await create(cluster, WRITE_WEB, "old")
+    await user(cluster, "c1", "old").ask(LocalServices())
+    await delete(cluster, token)
+    await trio.sleep(5)
+    with pytest.raises(TokenNotFound):
+        await user(cluster, "c1", "old").ask(LocalServices())
+
+
+async def test_holding_a_service_needs_the_permission_to_write_it(cluster):
+    """Its end could give the service the definition of another owner."""
+    await user(cluster, "c1", ROOT).register(Service("web"))
+    with pytest.raises(PermissionDenied):
+        await cluster.nodes["c1"].ask(Hold("web", "1"))
+
+
+@pytest.mark.parametrize("replication", ["raft", "gossip"])
+@pytest.mark.parametrize("rules", [None, READ_NODES, WRITE_WEB], ids=["anonymous", "node", "web"])
+async def test_a_missing_permission_is_not_a_missing_service(agent, make_token, replication, rules):
+    """Python and DNS fail; HTTP gives Consul's answer, and says that it is filtered."""
+    await agent.with_token(ROOT).register(Service("web", replication=replication))
+    secret = await make_token(agent, rules) if rules else ""
+    caller = agent.with_token(secret)
+    with pytest.raises(PermissionDenied):
+        await caller.lookup("web")
+    with pytest.raises(PermissionDenied):
+        await anext(aiter(caller.subscribe("web")))
+    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
+    response = await server.respond(dns.message.make_query("web.service.consul", "A").to_wire())
+    assert Rcode.SERVFAIL == dns.message.from_wire(response).rcode()
+    transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
+        found = await http.get("http://agent/v1/health/service/web")
+    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
+
+
+async def test_permissions_survive_a_restart_without_servers(agents, acl, eventually, tmp_path):
+    """The agent starts although its seed is down, and its file has no secret."""
+    secret = str(uuid4())
+    acl = evolve(acl, initial_management=secret, agent=secret)
+    server = await agents.start_server("s", bootstrap_expect=1, acl=acl)
+    await server.wait_leader()
+    settings = {"join": [server.address], "acl": acl, "data_dir": tmp_path / "c"}
+    client = await agents.start("c", **settings)
+    await client.with_token(secret).register(Service("web", replication="gossip"), keep=True)
+    path = tmp_path / "c" / "permissions"
+
+    async def is_saved() -> bool:
+        return path.exists() and b"global-management" in path.read_bytes()
+
+    await eventually(is_saved)
+    for name in "sc":
+        await agents.crash(name)
+    client = await agents.start("c", **settings)
+
+    assert (await client.with_token(secret).lookup("web")).instances
+    assert secret.encode() not in path.read_bytes()

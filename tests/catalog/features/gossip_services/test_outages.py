@@ -1,0 +1,202 @@
+"""Gossip services in outages and after restarts, and as Consul's clients see them."""
+
+from __future__ import annotations
+
+from random import Random
+
+import dns.message
+import httpx
+import pytest
+import trio
+from attrs import evolve
+from dns.rcode import Rcode
+
+from catalog import STANDARD, Service, Status, TtlCheck, Unavailable
+from catalog.api import ScopedCatalog
+from catalog.features.local.requests import RegisterLocalCheck
+from catalog.features.services.queries import Checks, Lookup, Nodes, Services
+from catalog.interfaces.dns.server import DnsServer
+from catalog.interfaces.dns.settings import DnsSettings
+from catalog.interfaces.http.app import build_app
+from catalog.interfaces.http.endpoint import Site
+from catalog.testing import open_cluster
+from tests.catalog.conftest import PATIENCE
+
+WEB = Service("web", replication="gossip")
+
+
+@pytest.fixture
+async def cluster(autojump_clock):
+    """A server and two client agents."""
+    async with open_cluster(*STANDARD, servers=1, clients=2) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+async def pair(cluster):
+    """The catalogs of the client agents."""
+    return [ScopedCatalog(cluster.nodes[name]) for name in ("c1", "c2")]
+
+
+async def get(catalog, path: str) -> httpx.Response:
+    """Send a request to the HTTP interface."""
+    transport = httpx.ASGITransport(build_app(Site(catalog, "agent", "dc1")))
+    async with httpx.AsyncClient(transport=transport) as http:
+        return await http.get(f"http://agent/v1/{path}")
+
+
+async def rcode(catalog, name: str) -> Rcode:
+    """Return the code of the response to a DNS query."""
+    server = DnsServer(catalog, datacenter="dc1", settings=DnsSettings(), random=Random(1))
+    response = await server.respond(dns.message.make_query(f"{name}.consul", "A").to_wire())
+    return dns.message.from_wire(response).rcode()
+
+
+@pytest.mark.parametrize("has_asked", [False, True])
+async def test_a_former_gossip_service_is_not_reported_as_empty(cluster, pair, has_asked):
+    """Not even if the last answer of the servers had no instance."""
+    provider, consumer = pair
+    await provider.register(WEB)
+    await trio.sleep(1)
+    if has_asked:
+        await consumer.lookup("web")
+    await provider.register(Service("web"))
+    await trio.sleep(1)
+    cluster.partition("s1")
+    with pytest.raises(Unavailable):
+        await consumer.lookup("web")
+    with pytest.raises(Unavailable):
+        await consumer.wait_change("web", 1)
+    assert 500 == (await get(consumer, "health/service/web")).status_code
+    assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
+
+
+async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair):
+    """The agent has never heard of the Raft instance, which is the only one that matches."""
+    provider, consumer = pair
+    await provider.register(Service("web", "stored", tags=["a"]))
+    await provider.register(Service("web", checks=[TtlCheck(5.0)], replication="gossip"))
+    await cluster.crash("s1")
+    await trio.sleep(1)
+    assert (await consumer.lookup("web", healthy=False)).partial
+    with pytest.raises(Unavailable):
+        await consumer.lookup("web")
+    for query, status in (("", 200), ("?passing", 500), ("?tag=a", 500)):
+        assert status == (await get(consumer, f"health/service/web{query}")).status_code
+    assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
+
+
+async def test_dns_finds_gossip_services_and_their_nodes_without_servers(cluster, pair):
+    """It does so at once, and later, in any spelling."""
+    provider, consumer = pair
+    await provider.register(WEB)
+    await trio.sleep(1)
+    cluster.partition("s1")
+    for _ in range(10):
+        for name in ("web.service", "wEb.service.dc1", "c1.node"):
+            assert Rcode.NOERROR == await rcode(consumer, name)
+        await trio.sleep(2)
+
+
+async def test_a_subscriber_sees_the_last_instance_go_without_servers(cluster, pair):
+    """Lookups fail from then on, but the instance must not stay in use."""
+    provider, consumer = pair
+    await provider.register(WEB)
+    await cluster.crash("s1")
+    await trio.sleep(1)
+    async with consumer.subscribe("web") as web:
+        assert (await anext(web)).instances
+        await provider.deregister("web")
+        await trio.sleep(3)
+        assert () == web.view.instances
+
+
+@pytest.mark.parametrize("query", [Lookup("web"), Services(), Nodes(), Checks()], ids=type)
+async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query):
+    """It waits while nothing changes, misses no change, and its index never goes back."""
+    await pair[0].register(Service("web", "gone", replication="gossip"))
+    await pair[0].deregister("gone")  # the other agent never sees it
+    index = 1
+    for number, replication in enumerate(["gossip", "raft", "gossip"]):
+        check = TtlCheck(600.0, status=Status.PASSING)
+        await pair[0].register(
+            Service("web", f"{number}", tags=[f"{number}"], checks=[check], replication=replication)
+        )
+        await trio.sleep(1)
+        with trio.fail_after(1):
+            reply = await pair[number % 2].ask(evolve(query, after=index))
+        assert reply.index > index
+        index = reply.index
+        for agent in pair * 2:
+            with trio.move_on_after(1) as waited:
+                await agent.ask(evolve(query, after=index))
+            assert waited.cancelled_caught
+            reply = await agent.ask(evolve(query, after=index, wait=0.1))
+            assert reply.index >= index
+            index = reply.index
+
+
+async def test_a_reader_can_change_agents_without_servers(cluster, pair):
+    """Only one of the agents has an answer of the servers."""
+    await pair[0].register(WEB)
+    await trio.sleep(1)
+    index = (await pair[0].lookup("web")).index
+    await cluster.crash("s1")
+    with trio.move_on_after(10) as waited:
+        await pair[1].wait_change("web", index)
+    assert waited.cancelled_caught
+
+
+async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(pair):
+    """All of them get the state of those checks."""
+    provider, consumer = pair
+    tags = [f"traefik.http.routers.{number}.rule={'x' * 60}" for number in range(8)]
+    check = TtlCheck(600.0, status=Status.PASSING)
+    for number in range(100):
+        name = f"{number:0150}"
+        await provider.register(
+            Service("web", name, tags=tags, checks=[check], replication="gossip")
+        )
+    for number in range(5):
+        await provider.ask(RegisterLocalCheck(evolve(check, id=f"disk-{number}")))
+    await trio.sleep(10)
+    assert [5] * 100 == [len(one.node_checks) for one in (await consumer.lookup("web")).instances]
+    await provider.maintain()
+    await trio.sleep(2)
+    assert () == (await consumer.lookup("web")).instances
+
+
+async def test_a_cluster_without_servers_reports_a_known_leader(agents):
+    """Some clients discard all other answers."""
+    agent = await agents.start("a", serverless=True)
+    for path in ("health/service/web", "catalog/services", "catalog/nodes"):
+        assert "true" == (await get(agent, path)).headers["X-Consul-KnownLeader"]
+
+
+async def test_an_agent_remembers_the_others_and_knows_when_it_misses_them(
+    agents, eventually, tmp_path
+):
+    """Its seed has gone for good, and the other agent returns only after its own restart."""
+    seed = await agents.start("a", serverless=True)
+    other = await agents.start("b", serverless=True, join=[seed.address])
+    settings = {"serverless": True, "join": [seed.address], "data_dir": tmp_path}
+    agent = await agents.start("c", **settings)
+
+    async def is_saved() -> bool:
+        return any(other.address in one.read_text() for one in tmp_path.glob("members.json"))
+
+    await eventually(is_saved)
+    for name in "abc":
+        await agents.crash(name)
+    agent = await agents.start("c", **settings)
+    await agent.register(Service("own"))
+    assert (await agent.lookup("own")).partial
+    for read in (Lookup("web"), Services()):
+        with pytest.raises(Unavailable):
+            await agent.ask(read)
+    assert Rcode.SERVFAIL == await rcode(agent, "web.service")
+
+    other = await agents.start("b", serverless=True, bind=other.address)
+    await other.register(WEB)
+    with trio.fail_after(PATIENCE):
+        assert (await anext(aiter(agent.subscribe("web")))).instances

@@ -1,0 +1,40 @@
+"""Lookups, subscriptions and DNS give right answers while servers and data centres are away."""
+
+from __future__ import annotations
+
+import pytest
+
+from catalog.features.acl.authorizer import CheckedCaller
+from catalog.features.gossip_services import reads
+from catalog.features.local.tokens import TokenWriter
+from catalog.rpc.request import Consistency
+from tests.simulation.registry import outages
+
+
+@pytest.mark.parametrize(("seed", "datacenters"), [(1, 1), (2, 2)])
+def test_answers_are_right_during_outages(seed: int, datacenters: int) -> None:
+    """Some requests fail meanwhile, which shows that the outages are felt."""
+    report = outages.run(seed, datacenters=datacenters)
+    assert [] == list(report.violations)
+    assert report.counts["DNS: failed"]
+    assert report.counts["lookup: failed"]
+
+
+async def _nothing_written(*_: object) -> int:
+    return 0
+
+
+@pytest.mark.parametrize(
+    ("promise", "target", "name", "value"),
+    [
+        ("NotKnown", reads, "_incomplete", lambda _request, reply, _why: reply),
+        ("NotKnown", CheckedCaller, "disclose", lambda _: None),
+        ("NoServer", reads, "SERVERS_SECONDS", dict.fromkeys(Consistency, 5.0)),
+        ("Dead", TokenWriter, "_write_again", _nothing_written),
+    ],
+    ids=["empty-list", "hidden-silently", "waits-for-servers", "ended-token"],
+)
+def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> None:
+    """Each of these was a bug."""
+    monkeypatch.setattr(target, name, value)
+    assert [promise] == [one.promise for one in outages.run(1, outages=1).violations]
