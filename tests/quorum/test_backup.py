@@ -115,8 +115,11 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
 
 
 @pytest.mark.parametrize("name", [None, "pump"])
-async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins(tmp_path, name):
-    """It cannot reach the new cluster, so it runs for its whole lease. The next token is higher."""
+async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins(
+    tmp_path, monkeypatch, name
+):
+    """It misses the new cluster, and has the longer lease. The next token is higher."""
+    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT", 2.0)
     (port,), file, kind, events = free_ports(1), tmp_path / "backup", Locks if name else Lock, []
 
     async def hold_for_ever(client, task_status):
@@ -133,14 +136,14 @@ async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins
             await client.backup(file)
             old = await nursery.start(hold_for_ever, client)
         restarted = serve(await restored(file), 0, kind)
-        async with restarted as lock, hold(lock, name=name, lease=2.0) as new:
+        async with restarted as lock, hold(lock, name=name, lease=1.0) as new:
             assert ["ended"] == events
             assert old < new
 
 
 async def test_a_client_with_a_long_lease_notices_a_restore_in_time(tmp_path, monkeypatch):
     """The next holder does not wait for that whole lease."""
-    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT_MAX", 3.0)
+    monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT", 3.0)
     (port,), file, ended = free_ports(1), tmp_path / "backup", trio.Event()
 
     async def hold_for_ever(client, task_status):

@@ -13,9 +13,9 @@ shortly before another client can acquire the lock. A thread cannot be cancelled
 to the protected resource, which must reject tokens below the highest one it has seen.
 
 **A recovered cluster** may have forgotten a holder, which runs on until its lease ends. So `hold`
-starts no block until its own lease has passed since the recovery, or `RECOVERY_WAIT_MAX` if that is
-less. A client renews often enough to notice the recovery in that time, however long its lease is.
-All tokens from before are revoked, and the new ones are higher.
+starts no block for `RECOVERY_WAIT` after the recovery. A client renews often enough to notice the
+recovery in that time, however long its lease is. All tokens from before are revoked, and the new
+ones are higher.
 """
 
 from __future__ import annotations
@@ -55,8 +55,8 @@ STAMP_SECONDS: Final = 0.001
 SLOW_ANSWERS_MAX: Final = 8
 """Answers in a row that may each take over a third of the lease, before `hold` gives up."""
 
-RECOVERY_WAIT_MAX: Final = LEASE
-"""The longest time in seconds for which no block starts after a recovery of the cluster."""
+RECOVERY_WAIT: Final = LEASE
+"""Seconds for which no block starts after a recovery of the cluster."""
 
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
@@ -121,7 +121,7 @@ class Lock:
         if self.token and at.time < self.until:
             return 0, self.until - at.time
         self.token, self.holder, self.until = at.index, holder, at.time + lease
-        return self.token, _recovery_wait(self.recovered_at, lease, at)
+        return self.token, _recovery_wait(self.recovered_at, at)
 
     @command
     def renew(self, token: int, lease: float, at: Moment = NOW) -> bool:
@@ -188,11 +188,11 @@ class Locks:
             lock._after_recovery(at)  # noqa: SLF001 - only fields are told by the server
 
 
-def _recovery_wait(recovered_at: float | None, lease: float, at: Moment) -> float:
-    """Return the seconds for which a holder from before the recovery may rely on such a lease."""
+def _recovery_wait(recovered_at: float | None, at: Moment) -> float:
+    """Return the seconds for which a holder from before the recovery may still run."""
     if recovered_at is None:
         return 0.0
-    return max(0.0, recovered_at + min(lease, RECOVERY_WAIT_MAX) - at.time)
+    return max(0.0, recovered_at + RECOVERY_WAIT - at.time)
 
 
 class _LockReference:
@@ -205,7 +205,7 @@ class _LockReference:
         self._kind: Any = Lock if name is None else Locks
         self._names = () if name is None else (name,)
         self._holder, self.lease = holder, lease
-        self.period = (min(lease, RECOVERY_WAIT_MAX) if isinstance(lock, Client) else lease) / 3
+        self.period = (min(lease, RECOVERY_WAIT) if isinstance(lock, Client) else lease) / 3
         """Seconds between two renewals."""
 
     def trusted_until(self, asked: float) -> float:
