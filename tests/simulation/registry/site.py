@@ -163,6 +163,11 @@ class Sockets:
         ) as gossip:
             yield gossip
 
+    @property
+    def expects_call(self) -> bool:
+        """False: a sole founder starts at once."""
+        return False
+
     def open_links(self, _cluster_id: str) -> Link:
         """See `Network.open_links`."""
         return Link(self._site.network, self._site)
