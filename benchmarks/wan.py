@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from statistics import median
+from uuid import uuid4
 
 import trio
 
@@ -23,6 +24,7 @@ import catalog
 from benchmarks.registry import COLUMNS, Rows, row
 from benchmarks.show import Progress, finish, parser_for
 from catalog.config.agent import parse_address
+from catalog.features.queries import Failover, PreparedQuery, QueryService, SetQuery
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.link import Link
@@ -124,7 +126,9 @@ async def failover(here: Datacenter, there: Datacenter, runs: int) -> Rows:
     for place in (here, there):
         await place.offer(1)
         await place.wait_offered()
-    await here.keep_query([there])
+    service = QueryService("words", Failover(datacenters=[there.name]))
+    async with catalog.connect(here.address) as client:
+        await client.do(SetQuery(PreparedQuery(str(uuid4()), service, "words")))
     gone, back = [], []
     for _ in range(runs):
         here.kill_providers()

@@ -105,6 +105,6 @@ async def demonstrate() -> None:
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO if sys.argv[1:] else logging.ERROR)
     if sys.argv[1:]:
-        trio.run(run_server, *sys.argv[1:])
+        trio.run(lambda: run_server(*sys.argv[1:]))
     else:
         trio.run(demonstrate)

@@ -33,7 +33,7 @@ class Servers:
 async def test_a_client_outlives_all_servers_that_it_began_with(autojump_clock, nursery):
     """They are replaced one at a time, first the one whose address it was given."""
     servers = Servers(1, 2, 3)
-    client = RemoteRegistry(servers, ("127.0.0.1", 1), nursery, hold=7.0)
+    client = RemoteRegistry(servers, ("127.0.0.1", 1), nursery, hold=7.0)  # type: ignore[arg-type]
     nursery.start_soon(client.watch_agent)
     for ports in ((2, 3, 4), (3, 4, 5), (4, 5, 6)):
         await trio.sleep(2 * WATCH_SECONDS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
+from operator import methodcaller
 from random import Random
 
 import trio
@@ -42,7 +43,7 @@ async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_
     nursery.start_soon(world.network.run)
     await found(world, grows=False)
     for number in range(40):
-        await at_server(world.servers[0], lambda shop, n=number: shop.do(Shop.add, Order(n)))
+        await at_server(world.servers[0], methodcaller("do", Shop.add, Order(number)))
     spare, save = world.hosts["n4"], Loop.snapshot_received
 
     async def lose_power(*_):

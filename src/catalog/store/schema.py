@@ -94,7 +94,8 @@ def check_result(source: object, value: object) -> None:
 
     Otherwise a command would take effect, and its sender would only learn of an encoding error.
     """
-    if not isinstance(value, _result_classes(type(source))):
+    kind: type = type(source)
+    if not isinstance(value, _result_classes(kind)):
         raise TypeError(
             f"{type(source).__name__} returned a value of the class {type(value).__name__}: "
             f"correct that, or the type in the brackets of its base class"
@@ -142,7 +143,7 @@ def _check_query(kind: Any) -> None:
 
 
 def _check_command(kind: Any) -> None:
-    if not (isinstance(kind, type) and issubclass(kind, Command) and attrs.has(kind)):
+    if not (isinstance(kind, type) and attrs.has(kind) and issubclass(kind, Command)):
         raise ConfigError(
             f"{kind!r} is not a command: derive it from catalog.Command, and add @attrs.frozen"
         )

@@ -49,10 +49,11 @@ def since_of_fields(value: object) -> int:
         value = tuple(value.values())
     if isinstance(value, tuple | list | set | frozenset):
         return max(map(since_of_fields, value), default=1)
-    if not attrs.has(type(value)):
+    kind: type = type(value)
+    if not attrs.has(kind):
         return 1
     needed = 1
-    for field in attrs.fields(type(value)):
+    for field in attrs.fields(kind):
         inner, default = getattr(value, field.name), field.default
         if factory := getattr(default, "factory", None):  # of an `attrs.Factory`
             default = factory(value) if default.takes_self else factory()

@@ -80,6 +80,6 @@ async def test_a_server_without_the_lifespan_protocol_gets_one_warning(caplog):
     """Otherwise nobody would know why the service is missing."""
     app = Registered(nothing, Service("web", port=80))
     for _ in range(2):
-        await app({"type": "http"}, None, None)
+        await app({"type": "http"}, None, None)  # type: ignore[arg-type]
 
     assert 1 == caplog.text.count("'web' is not registered")

@@ -48,8 +48,6 @@ from quorum.core.messages import (
     ConfirmLeader,
     ConfirmReply,
     Entries,
-    Forward,
-    ForwardReply,
     InstallSnapshot,
     Kind,
     Members,
@@ -438,5 +436,5 @@ def _message(message: Message) -> str:
             return f"ReadIndex {term}, question {context}: " + (
                 "no" if index is None else f"{index}"
             )
-        case Forward() | ForwardReply():
+        case _:
             return str(message)

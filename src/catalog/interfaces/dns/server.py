@@ -182,7 +182,7 @@ class DnsServer:
             await trio.sleep(GRACE_SECONDS)
             local = (await self._catalog.ask(GossipServices())).value
             name = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
-            if local is None or name in map(str.lower, local):
+            if local is None or name in {one.lower() for one in local}:
                 return  # the name needs no server
             members = await self._catalog.ask(Members())
             if not any(one.role is Role.SERVER and one.health.alive for one in members):
