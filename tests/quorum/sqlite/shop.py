@@ -32,7 +32,7 @@ class Shop(Database):
     @command
     def add(self, name: str) -> int:
         """Add an item, and return its ID."""
-        return self.db.execute("INSERT INTO items (name) VALUES (?)", (name,)).lastrowid
+        return self.db.execute("INSERT INTO items (name) VALUES (?)", (name,)).lastrowid or 0
 
     @command
     def run(self, statements: list[str], *, catch: bool = False) -> list[list[Any]]:
@@ -85,7 +85,11 @@ class DiskCluster(Cluster[Any]):
             async with Cluster._open(self, name) as server:
                 yield server
             return
-        parts = {"storage": self.storages[name], "links": self.links[name], "random": Random(name)}
+        parts: dict[str, Any] = {
+            "storage": self.storages[name],
+            "links": self.links[name],
+            "random": Random(name),
+        }
         async with open_replica(name, self.machines[name], config=self.config, **parts) as replica:
             self.replicas[name] = replica
             yield replica.server
@@ -104,7 +108,7 @@ async def start_cluster(
 
     def make_storage(name: str) -> JournalStorage:
         founders = members if name in names and not (directory / name).exists() else None
-        place = {"node": name, "cluster": "shop", "members": founders}
+        place: dict[str, Any] = {"node": name, "cluster": "shop", "members": founders}
         return JournalStorage(directory / name, fill_bytes=1 << 14, **place)
 
     cluster = DiskCluster(nursery, make, members, config, make_storage=make_storage)

@@ -12,6 +12,7 @@ import sys
 import tempfile
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -39,7 +40,7 @@ def storage_in(directory: Path) -> JournalStorage:
 @asynccontextmanager
 async def restart(directory: Path):
     """Start bob alone, and wait until he has the state of his snapshot."""
-    parts = {"storage": storage_in(directory), "links": MemoryNetwork().link("bob")}
+    parts: dict[str, Any] = {"storage": storage_in(directory), "links": MemoryNetwork().link("bob")}
     async with open_replica("bob", ShopWithPrices(), **parts) as bob:
         await bob.server.wait_applied(bob.server.statistics().snapshot_index)
         yield bob
@@ -57,7 +58,7 @@ async def survivors(directory: Path, image: Image) -> list[str]:
     await recover(storage_in(directory), Members(voters=("bob",)))
     async with restart(directory) as bob:
         assert [["ok"]] == bob.peek(Shop.select, "PRAGMA integrity_check")
-        return bob.peek(Shop.names)
+        return list(bob.peek(Shop.names))
 
 
 @pytest.mark.skipif(shutil.which("strace") is None, reason="strace records the writes")

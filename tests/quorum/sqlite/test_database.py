@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from typing import Any
 
 import cbor2
 import pytest
@@ -23,9 +24,14 @@ from tests.quorum.sqlite.shop import Shop, ShopWithPrices
 ADD = "INSERT INTO items (name) VALUES ('{}')".format
 
 
+def closed(kind, **limits) -> Any:
+    """Return a machine that has not opened its database."""
+    return with_sessions(kind(), **limits)
+
+
 def start(directory=None, kind=Shop, **limits):
     """Return an open machine."""
-    machine = with_sessions(kind(), **limits)
+    machine = closed(kind, **limits)
     machine.open(directory)
     return machine
 
@@ -169,7 +175,7 @@ def test_a_command_that_is_repeated_after_a_restart_gets_its_first_result(tmp_pa
     request = requests.command_request(1, 1, 1, encode(Shop.add, "a"))
     _, result = apply(machine, 1, requests.open_request(60_000), request)
     machine.close()
-    machine = with_sessions(Shop())
+    machine = closed(Shop)
     assert 2 == machine.open(tmp_path)
     assert [result] == apply(machine, 3, request)
     assert ["a"] == names(machine)
@@ -205,7 +211,7 @@ def test_a_full_disk_is_no_result_even_if_the_command_catches_it(tmp_path, catch
     with pytest.raises(sqlite3.OperationalError, match="full"):
         apply(machine, 1, run(ADD("a")), run("INSERT INTO codes SELECT zeroblob(1e6)", catch=catch))
     machine.close()
-    machine = with_sessions(Shop())
+    machine = closed(Shop)
     assert (0, []) == (machine.open(tmp_path), names(machine))
     machine.close()
 
@@ -270,7 +276,7 @@ def test_state_outside_the_database_and_a_changed_schema_are_refused(tmp_path):
     with pytest.raises(ConfigError, match="syntax error"):
         start(kind=Invalid)
     start(tmp_path).close()
-    changed = with_sessions(Changed())
+    changed = closed(Changed)
     with pytest.raises(MachineTooOld, match="@migration"):
         changed.open(tmp_path)
     changed.close()

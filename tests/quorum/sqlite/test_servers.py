@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import threading
+from typing import Any
 
 import pytest
 import trio
@@ -183,6 +184,7 @@ async def test_a_server_stops_if_its_database_or_its_log_is_missing(
     else:
         for path in tmp_path.glob("ann/*-0*"):
             path.unlink()
+    assert cluster.make_storage is not None
     storage, links = cluster.make_storage("ann"), MemoryNetwork().link("ann")
     with pytest.raises(StorageError, match=complaint), trio.fail_after(30):
         async with open_replica("ann", Shop(), storage=storage, links=links):
@@ -226,7 +228,10 @@ async def test_clients_write_read_watch_and_take_backups(tmp_path):
 def test_the_facades_read_outside_the_event_loop(tmp_path):
     """Their `peek` may be as slow as a `read`."""
     storage = JournalStorage(tmp_path, node="ann", cluster="shop", members=Members(voters=("ann",)))
-    parts = {"links": MemoryNetwork().link("ann"), "config": Config(campaign_at_start=True)}
+    parts: dict[str, Any] = {
+        "links": MemoryNetwork().link("ann"),
+        "config": Config(campaign_at_start=True),
+    }
     with quorum.blocking.open_replica("ann", Shop(), storage=storage, **parts) as shop:
         shop.do(Shop.add, "pear")
         assert (["pear"], False) == shop.peek(lambda it: (it.names(), trio.lowlevel.in_trio_run()))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import pytest
 import trio
@@ -96,7 +96,7 @@ async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_
     for _ in range(10):
         last = leader.statistics().last_index
         accepted.append(leader.submit(bytes(1000)))
-        await until(lambda last=last: leader.statistics().commit > last)
+        await until(lambda: leader.statistics().commit > last)  # noqa: B023 - it is awaited here
     with pytest.raises(Overloaded):
         await leader.propose(b"one too many")
     await trio.sleep(3 * config.election_timeout)
@@ -152,10 +152,10 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     send = link.send_snapshot
 
     async def fail_once(*_):
-        link.send_snapshot = send
+        link.send_snapshot = send  # type: ignore[method-assign]
         raise ConnectionError
 
-    link.send_snapshot = fail_once
+    link.send_snapshot = fail_once  # type: ignore[method-assign]
     await cluster.start(lagging.id)
     assert [COMMANDS] * 3 == [each.commands for each in await cluster.settle()]
     assert 1 == machine.exports
@@ -179,7 +179,8 @@ async def test_a_machine_on_disk_gets_a_snapshot_only_after_the_log_has_adopted_
             before_reset.append(list(cluster.machines["bob"].commands))
         await persist(batch)
 
-    storage.persist, storage.persist_nowait = persist_slowly, lambda _: False
+    storage.persist = persist_slowly  # type: ignore[method-assign]
+    storage.persist_nowait = lambda order: False  # type: ignore[method-assign]
     await leader.add_member("bob")
     await until(lambda: before_reset and COMMANDS == cluster.machines["bob"].commands)
     assert [[]] == before_reset
@@ -199,7 +200,11 @@ async def test_a_failed_sync_stops_the_server_and_keeps_the_log(nursery, tmp_pat
 
 async def test_sessions_in_memory_refuse_a_machine_on_disk():
     """They would be lost at a restart, and commands would be applied twice."""
-    parts = {"storage": MemoryStorage(), "links": MemoryNetwork().link("ann"), "config": Config()}
+    parts: dict[str, Any] = {
+        "storage": MemoryStorage(),
+        "links": MemoryNetwork().link("ann"),
+        "config": Config(),
+    }
     with pytest.raises(ConfigError, match=r"quorum\.sqlite"):
         async with open_server("ann", Sessions(FileJournal()), **parts):
             pass

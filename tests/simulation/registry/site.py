@@ -147,7 +147,6 @@ class Sockets:
     """The transports of an agent at one address; see `catalog.rpc.network`."""
 
     incoming = waiting = 0
-    expects_call = False
 
     def __init__(self, site: Site, address: Address) -> None:
         self.connections = Connections(site.network, site.id, wan=is_public(address))
