@@ -27,14 +27,20 @@ async def _nothing_written(*_: object) -> int:
 @pytest.mark.parametrize(
     ("promise", "target", "name", "value"),
     [
-        ("NotKnown", reads, "_incomplete", lambda _request, reply, _why: reply),
         ("NotKnown", CheckedCaller, "disclose", lambda _: None),
         ("NoServer", reads, "SERVERS_SECONDS", dict.fromkeys(Consistency, 5.0)),
         ("Dead", TokenWriter, "_write_again", _nothing_written),
     ],
-    ids=["empty-list", "hidden-silently", "waits-for-servers", "ended-token"],
+    ids=["hidden-silently", "waits-for-servers", "ended-token"],
 )
 def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> None:
     """Each of these was a bug."""
     monkeypatch.setattr(target, name, value)
     assert [promise] == [one.promise for one in outages.run(1, outages=1).violations]
+
+
+def test_a_false_empty_list_is_found(monkeypatch) -> None:
+    """The agent answers for a former gossip service as if it had all instances."""
+    monkeypatch.setattr(reads.MergedReads, "_has_gossip", lambda *_: True)
+    monkeypatch.setattr(reads, "_incomplete", lambda _request, reply, _why: reply)
+    assert ["NotKnown"] == [one.promise for one in outages.run(1, outages=1).violations]

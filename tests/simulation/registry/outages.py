@@ -163,7 +163,8 @@ class Users:
         )
         async with trio.open_nursery() as nursery:
             for name in (*LIVING, *MORTAL):
-                nursery.start_soon(self._follow, root, name)
+                if name != "spread-once" or self.is_dying:
+                    nursery.start_soon(self._follow, root, name)
                 for way, find in (
                     ("lookup", partial(_look_up, root)),
                     ("DNS", partial(_dns, server)),
@@ -173,6 +174,8 @@ class Users:
                 nursery.start_soon(self._poll, agent, "stranger", partial(_look_up, agent), name)
 
     async def _poll(self, agent: Agent, way: str, find: Find, name: str) -> None:
+        while name == "spread-once" and not self.is_dying:  # noqa: ASYNC110 - as in `consume`
+            await trio.sleep(0.5)  # so the agent has no earlier answer
         needs_no_server = name == "spread" and way != "stranger" and agent.name == "c2"
         while True:
             begun, was_dead, must_answer = trio.current_time(), name in self.dead, self.must_answer
