@@ -26,6 +26,7 @@ from catalog.cluster.operator import RemovePeer
 from catalog.cluster.requests import ForceLeave, JoinGossip, Leave
 from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import SetAgentToken
+from catalog.features.local.requests import Hold
 from catalog.rpc.request import Request
 from catalog.store.snapshot_requests import ReadSnapshot, RestoreChunk
 from catalog.store.write import Write
@@ -37,8 +38,8 @@ __all__ = ["FuzzReport", "fuzz"]
 
 SERVERS: Final = ("a", "b", "web")
 """Names that `Extremes` uses as well, so that requests concern existing nodes."""
-SPARED: Final = (Leave, ForceLeave, JoinGossip, RemovePeer, SetAgentToken)
-"""Requests that are meant to take servers out of the cluster, or their permissions away."""
+SPARED: Final = (Leave, ForceLeave, JoinGossip, RemovePeer, SetAgentToken, Hold)
+"""Requests that are meant to take servers or their permissions away, and one that never ends."""
 WAIT_SECONDS: Final = 0.01
 """The timeout of blocking queries, in seconds."""
 TOKEN: Final = "management"
