@@ -6,7 +6,7 @@ import base64
 
 import pytest
 
-from catalog import Service, StartError, Unavailable
+from catalog import Service, Unavailable
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 
 NEW = bytes(32)
@@ -30,8 +30,7 @@ async def test_a_rotation_names_the_agents_that_have_not_reconnected(agents, cap
     await server.ask(ChangeKeyring(KeyAction.ROTATE, NEW, force=True))
 
     caplog.clear()
-    with pytest.raises(StartError, match="key"):
-        async with agents.open("c1", join=[server.address], encrypt=OLD_TEXT, data_dir=home):
-            pass
+    async with agents.open("c1", join=[server.address], encrypt=OLD_TEXT, data_dir=home):
+        assert "has another name, cluster or key" in caplog.text  # it runs alone, as in an outage
     assert any(line.startswith("s1") and "key" in line for line in caplog.messages)
     await agents.start("c1", join=[server.address], encrypt=NEW_TEXT, data_dir=home)

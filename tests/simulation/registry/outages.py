@@ -131,7 +131,7 @@ class Users:
         """Register the services, delete their token, and keep the mortal ones alive for a while."""
         root, provider = agent.with_token(ROOT), agent.with_token(TOKEN.secret)
         check = TtlCheck(2.0, status=Status.PASSING)
-        for step in (
+        steps: tuple[Callable[[], Awaitable[object]], ...] = (
             partial(root.ask, ChangeAccess(SetPolicy(POLICY))),
             partial(root.ask, ChangeAccess(SetToken(TOKEN))),
             partial(provider.register, Service("stored")),
@@ -144,7 +144,8 @@ class Users:
                 for name, kind in MORTAL.items()
             ),
             partial(root.ask, ChangeAccess(DeleteToken(TOKEN.accessor))),
-        ):
+        )
+        for step in steps:
             await _until_done(step)
         self.is_ready = True
         while not self.is_dying:
@@ -223,7 +224,7 @@ async def _look_up(catalog: Catalog, name: str) -> bool:
 
 async def _dns(server: DnsServer, name: str) -> bool:
     query = dns.message.make_query(f"{name.title()}.service.consul", "A", id=1)
-    code = dns.message.from_wire(await server.respond(query.to_wire())).rcode()
+    code = dns.message.from_wire(await server.respond(query.to_wire()) or b"").rcode()
     if code is Rcode.SERVFAIL:
         raise CatalogError("SERVFAIL")
     return code is Rcode.NOERROR

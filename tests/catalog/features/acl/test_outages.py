@@ -154,7 +154,7 @@ async def test_a_missing_permission_is_not_a_missing_service(agent, make_token, 
         await anext(aiter(caller.subscribe("web")))
     server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
     response = await server.respond(dns.message.make_query("web.service.consul", "A").to_wire())
-    assert Rcode.SERVFAIL == dns.message.from_wire(response).rcode()
+    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
     transport = httpx.ASGITransport(build_app(Site(agent, "n1", "dc1")))
     async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
         found = await http.get("http://agent/v1/health/service/web")

@@ -49,7 +49,7 @@ async def rcode(catalog, name: str) -> Rcode:
     """Return the code of the response to a DNS query."""
     server = DnsServer(catalog, datacenter="dc1", settings=DnsSettings(), random=Random(1))
     response = await server.respond(dns.message.make_query(f"{name}.consul", "A").to_wire())
-    return dns.message.from_wire(response).rcode()
+    return dns.message.from_wire(response or b"").rcode()
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
