@@ -45,7 +45,7 @@ class Procedure:
 @broken(Procedure("do_nothing", "Linearizability|Equal replicas|No unexpected error"))
 def api_local_error_is_a_result(patch):
     """A server that runs out of memory skips the command."""
-    patch.setattr(local_errors, "_is_local", lambda _error: False)
+    patch.setattr(local_errors, "is_local", lambda _error: False)
 
 
 @broken(Procedure("replace_disks", "Exactly once"))

@@ -9,7 +9,7 @@ from quorumkit.leased import Leased
 from tests.sabotage.rows import Named, broken
 
 
-@broken(Named("tests/simulation/test_quorum_batteries.py::test_no_two_clients_hold_a_lock"))
+@broken(Named("tests/quorum/batteries/test_batteries_driver.py::test_a_lock_lets_one_in_at_a_time"))
 def lease_trusted_for_too_long(patch):
     """A lock holder continues its block after its lease may have expired."""
     patch.setattr(lock, "TRUSTED", 2.5)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from attrs import evolve
 
 from quorum.core import comparison, reads, replication
@@ -30,7 +32,7 @@ def blind(function):
 @broken(Named(ERRORS + "test_the_server_stops_and_applies_the_entry_after_its_restart"))
 def local_error_taken_for_a_result(patch):
     """A server that is short of memory skips a command and goes on."""
-    patch.setattr(local_errors, "_is_local", lambda _: False)
+    patch.setattr(local_errors, "is_local", lambda _: False)
 
 
 @broken(Named(ERRORS + "test_a_deterministic_error_is_the_result"))
@@ -56,7 +58,9 @@ def equal_argument_accepted(patch):
 @broken(Named(COMPARISON + "test_an_outvoted_server_says_so_and_answers_nothing"))
 def outvoted_server_reads(patch):
     """A server answers linearizable reads from a state that the majority does not have."""
+    patch.setattr(reads, "on_read_requested", blind(reads.on_read_requested))
     patch.setattr(reads, "answer", blind(reads.answer))
+    patch.setattr(reads, "comparison", SimpleNamespace(is_outvoted=lambda *_: False))
 
 
 @broken(Named(COMPARISON + "test_a_leader_that_cannot_hand_over_spreads_nothing"))

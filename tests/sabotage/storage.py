@@ -106,11 +106,11 @@ def page_cache_trusted(patch):
 @broken(Named(CRASHES + "test_commands_leave_room_for_votes"))
 def reserve_used_by_commands(patch):
     """The journal lets client commands use the space that is reserved for votes on a full disk."""
-    append = SegmentWriter.append
+    make_room = SegmentWriter.make_room
     patch.setattr(
         SegmentWriter,
-        "append",
-        lambda writer, body, **_: append(writer, body, may_use_reserve=True),
+        "make_room",
+        lambda writer, body, **_: make_room(writer, body, may_use_reserve=True),
     )
 
 

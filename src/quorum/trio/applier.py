@@ -282,8 +282,8 @@ class Applier:
                 "slow_apply",
                 "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
                 "(%(command).80r), and this server did nothing else meanwhile, heartbeats "
-                "included: make the commands smaller, or give the machine a thread (see "
-                "quorum.InThread)",
+                "included: do slow work before a command is proposed, or give the machine a "
+                "thread (see quorum.InThread)",
                 seconds=seconds,
                 first=run.first,
                 last=run.last,
