@@ -34,7 +34,7 @@ Three servers in one process count together, and the result survives the loss of
 
 For servers on several machines use `JournalStorage` and `TcpLinks` instead. `quorum.aio` and
 `quorum.blocking` have the same names for asyncio and for threads. `open_server` runs a state
-machine that you write yourself, such as a `CommandMachine`. The core (`quorum.core.raft.Raft`) is a
+machine that you write yourself, such as a `CommandMachine`. The core (`quorum.core`) is a
 pure function of events and time; `quorum.trio` drives it.
 """
 

@@ -6,10 +6,10 @@ from attrs import evolve
 
 from quorum.core import election, forwarding, lease, membership, reads, thrift
 from quorum.core.majority import reached
+from quorum.core.pending import Pending
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.trio.futures import SharedWaiter, Waiter
-from quorum.trio.pending import Pending
 from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
 from tests.sabotage.rows import Named, Orders, Seeds, broken
 
@@ -274,7 +274,7 @@ def early_result_lost(patch):
 
 @broken(
     Named(
-        "tests/quorum/trio/test_pending.py::test_a_late_reader_does_not_join_a_round_that_has_begun"
+        "tests/quorum/core/test_pending.py::test_a_late_reader_does_not_join_a_round_that_has_begun"
     )
 )
 def reader_joins_a_running_round(patch):

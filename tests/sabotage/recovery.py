@@ -6,13 +6,13 @@ from attrs import evolve
 
 from quorum.batteries import Leases, lock
 from quorum.core import membership, readiness
+from quorum.core.pending import Pending
 from quorum.core.state import State
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import tell_recovery
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.trio import recovery, retry, server
-from quorum.trio.pending import Pending
 from quorum.trio.remote import channel
 from tests.sabotage.rows import Named, broken
 

@@ -1,1 +1,11 @@
-"""The pure core: Raft as a function from events to effects."""
+"""The pure core: Raft as a function from events to effects.
+
+`Raft.step` takes events, such as `Received` and `Persisted`, and returns effects, such as `Send`
+and `Persist`, which a driver performs. `Pending` matches requests with their results, and
+`quorum.net.wire` turns messages into bytes. None of them imports trio. docs/guides/drivers.md
+states the contract of a driver, and examples/raft_cores.py is a small one.
+"""
+
+from quorumkit.lazy import lazy_names
+
+__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

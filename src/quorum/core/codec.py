@@ -28,6 +28,9 @@ from itertools import chain, groupby, repeat
 from quorum.core.messages import Entries, Kind, Members, SnapshotMark
 from quorum.core.payloads import PackedPayloads
 
+COMMANDS_MAX = 1 << 16
+"""Commands in one `Forward`, and so in one call of `propose_many`."""
+
 ENTRIES_MAX = 1 << 20
 """The limit on entries in one run. It is far above any `Config.entries_max`."""
 

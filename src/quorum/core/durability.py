@@ -20,6 +20,7 @@ from attrs import define, field
 from quorum.core.effects import Send
 from quorum.core.events import Ticket
 from quorum.core.messages import Index
+from quorumkit.contract import HALF_DONE
 
 HELD_MAX = 4096
 """Messages that wait for the disk. If it stalls, the oldest are dropped, as a network may do."""
@@ -57,7 +58,11 @@ class DurabilityGate:
 
     def persisted_up_to(self, ticket: Ticket) -> None:
         """Mark the write with this ticket, and all earlier ones, as durable."""
-        assert self.persisted < ticket <= self.issued, "tickets are answered once, in order"
+        if not self.persisted < ticket <= self.issued:
+            raise ValueError(
+                f"Persisted({ticket}) is unknown, repeated or out of order: the last ticket is "
+                f"{self.issued}, and {self.persisted} was confirmed. {HALF_DONE}"
+            )
         self.persisted = ticket
         while self._writes and self._writes[0].ticket <= ticket:
             self.durable = self._writes.popleft().last

@@ -16,7 +16,8 @@ Reading order, with the paper: `state` (Figure 2's box), `roles`, `election` (§
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, assert_never
+from math import inf
+from typing import TYPE_CHECKING, assert_never, get_args
 
 from quorum.config import Config
 from quorum.core import (
@@ -88,6 +89,7 @@ from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw
 from quorum.core.state import State
 from quorum.core.statistics import Statistics, statistics_of
+from quorumkit.contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
 
 if TYPE_CHECKING:
     from random import Random
@@ -96,6 +98,8 @@ __all__ = ["APPLY_AHEAD_MAX", "Raft", "Statistics"]
 
 APPLY_AHEAD_MAX = 16_384
 """The limit on entries that were passed to the state machine but are not applied yet."""
+
+_MESSAGES = frozenset(get_args(Message))
 
 
 class Raft:
@@ -151,10 +155,18 @@ class Raft:
             state.election_deadline = now + (state.election_deadline - now) / 20
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
-        """Handle these events and all expired timers, and return the effects to perform."""
+        """Handle these events and all expired timers, and return the effects to perform.
+
+        Raises:
+            ValueError: `now` goes back, or an event confirms work that the core has not asked for.
+            TypeError: an event, or its message, is not one of `quorum.core`.
+
+        """
         state = self._state
-        if now > state.now:
+        if state.now <= now < inf:
             state.now = now
+        elif not state.now - ROUNDING <= now < inf:
+            raise invalid_time(now, state.now)
         match events:
             case [event] if state.now < self.deadline and confirmation.try_short_step(state, event):
                 if state.mail:
@@ -203,6 +215,8 @@ class Raft:
         """Dispatch the events of every round. Comparing types is much faster than `match`."""
         state = self._state
         if type(event) is Received:
+            if type(event.message) not in _MESSAGES:
+                raise foreign(event.message, "a message of quorum.core")
             if screening.admits(state, event.sender, event.message, event.identity):
                 self._receive(event.sender, event.message, event.identity)
         elif type(event) is ReadRequested:
@@ -211,10 +225,14 @@ class Raft:
             state.gate.persisted_up_to(event.ticket)
             election.own_vote_durable(state)
         elif type(event) is Applied:
+            if event.index > state.applying:
+                raise self._not_given(event)
             if event.index > state.applied:
                 state.applied = event.index
             reads.answer(state)
         elif type(event) is Proposed:
+            if not event.commands or not isinstance(event.commands[0], bytes):
+                raise TypeError(f"`Proposed` needs a tuple of bytes that is not empty. {HALF_DONE}")
             replication.on_proposed(state, event)
         else:
             self._handle_rare(event)
@@ -231,6 +249,8 @@ class Raft:
                 transfer.on_transfer_requested(state, event)
             case Digested():
                 comparison.on_digested(state, event)
+            case Compacted() if event.mark.index > state.applying:
+                raise self._not_given(event)
             case Compacted():
                 snapshots.on_compacted(state, event.mark, keep_tail=event.keep_tail)
             case NotCompacted():
@@ -249,7 +269,13 @@ class Raft:
             case SnapshotSent():
                 snapshots.on_snapshot_sent(state, event)
             case _ as never:
-                assert_never(never)
+                refuse_foreign(never, "an event of quorum.core")
+
+    def _not_given(self, event: Applied | Compacted) -> ValueError:
+        return ValueError(
+            f"{event} is ahead of the entries that the state machine was given, which end at "
+            f"{self._state.applying}. {HALF_DONE}"
+        )
 
     def _receive(self, sender: NodeId, message: Message, origin: Identity) -> None:
         state, server_id = self._state, origin.server_id

@@ -25,6 +25,7 @@ from attrs import astuple, frozen
 
 from quorum.config import Config
 from quorum.core.codec import (
+    COMMANDS_MAX,
     MEMBERS_BYTES_MAX,
     pack,
     pack_mark,
@@ -66,14 +67,22 @@ from quorum.core.messages import (
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
 
+__all__ = [
+    "Hello",
+    "Purpose",
+    "decode",
+    "decode_hello",
+    "encode",
+    "encode_hello",
+    "frame_bytes_max",
+    "is_hello",
+]
+
 VERSION = 5
 """The protocol version. Servers of different versions refuse each other in the handshake."""
 
 CHUNK_BYTES_MAX = 1 << 20
 """Payload bytes in one `SnapshotChunk`."""
-
-COMMANDS_MAX = 1 << 16
-"""Commands in one `Forward`, and so in one call of `propose_many`."""
 
 
 class Purpose(IntEnum):

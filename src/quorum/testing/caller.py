@@ -9,13 +9,13 @@ from typing import Any, Generic, TypeVar
 import trio
 
 from quorum.core.events import Event
+from quorum.core.futures import refused, stopped, superseded
 from quorum.core.messages import NodeId
 from quorum.errors import Indeterminate, QuorumError, Stopped
 from quorum.machine.state_machine import succeeded
 from quorum.testing.simulation.clients import Call, Outcome
 from quorum.testing.simulation.node import Node
 from quorum.testing.simulation.trial import Trial
-from quorum.trio.futures import refused, stopped, superseded
 
 M = TypeVar("M")
 T = TypeVar("T")

@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 
 import trio
 
+from quorum.core.futures import stopped
 from quorum.testing.caller import Caller
 from quorum.testing.history import History
 from quorum.testing.simulated_server import replica_at
 from quorum.testing.simulation.trial import Trial
-from quorum.trio.futures import stopped
 from quorum.trio.replica import Replica
 from quorum.trio.undo import Claims
 

@@ -14,6 +14,7 @@ import trio
 from attrs import define
 
 from quorum.core.effects import Role
+from quorum.core.futures import stopped
 from quorum.core.messages import Index, NodeId
 from quorum.core.raft import Statistics
 from quorum.machine.commands import Command, Path
@@ -22,7 +23,6 @@ from quorum.machine.schema_in_force import SchemaInForce
 from quorum.testing.caller import Caller
 from quorum.testing.machine_under_test import without_sessions
 from quorum.testing.simulation.node import Node
-from quorum.trio.futures import stopped
 from quorum.trio.replica import LocalClient, Replica
 from quorum.trio.server import Server
 from quorum.trio.undo import Claims

@@ -24,6 +24,7 @@ import trio
 from quorum.core.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied, Recovered
+from quorum.core.futures import MakeError
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
@@ -35,10 +36,9 @@ from quorum.machine.state_machine import (
 )
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.trio.digest_taker import DigestTaker
-from quorum.trio.futures import MakeError, Waiter
+from quorum.trio.futures import PendingTasks, Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import CHECKPOINT, MachineHost
-from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
 
 Order: TypeAlias = Apply | Restore | Snapshot
@@ -67,7 +67,7 @@ class Applier:
         self,
         host: MachineHost,
         storage: Storage,
-        pending: Pending,
+        pending: PendingTasks,
         inbox: Inbox,
         snapshots: SnapshotTaker,
         *,

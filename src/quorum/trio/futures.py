@@ -1,78 +1,25 @@
-"""Futures for pending requests, and the errors that settle them."""
+"""The futures of `quorum.core.futures`, for trio's tasks to wait for."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from itertools import repeat
-from math import inf
-from typing import Any, TypeAlias
+from collections.abc import Awaitable
+from typing import Any
 
 import outcome
 import trio
-from attrs import define, field
 from trio.lowlevel import current_task, reschedule
 
-from quorum.core.effects import Refusal, Refuse
-from quorum.core.messages import Index, NodeId, Term
-from quorum.errors import (
-    ChangeRefused,
-    DiskStalled,
-    Indeterminate,
-    NotLeader,
-    Overloaded,
-    ProposalError,
-    QuorumError,
-    ServerRemoved,
-    StateDiffers,
-    Stopped,
-    Superseded,
-    Unavailable,
-)
+from quorum.config import Config
+from quorum.core.futures import Future, MakeError, SharedFuture
+from quorum.core.pending import Pending
 from quorum.trio.suspend import suspend
 
-MakeError: TypeAlias = Callable[[], QuorumError]
-"""Makes an error. Each caller gets its own, because a shared one would collect all tracebacks."""
 
+class Waiter(Future):
+    """The result that one caller waits for: in a task, or in a callback."""
 
-class _Result(outcome.Outcome[Any]):
-    """Like `outcome.Value`, but cheaper, and many tasks may receive the same one."""
-
-    __slots__ = ("value",)
-    __setattr__ = object.__setattr__
-    __delattr__ = object.__delattr__
-
-    def __init__(self, value: object) -> None:
-        self.value = value
-
-    def unwrap(self) -> Any:
-        return self.value
-
-    def send(self, gen: Any) -> Any:
-        return gen.send(self.value)
-
-    async def asend(self, agen: Any) -> Any:
-        return await agen.asend(self.value)
-
-
-NO_RESULT = _Result(None)
-"""Wakes a task with None, without the cost of a new `outcome.Value`."""
-
-
-class Waiter:
-    """The result that one caller waits for: in a task, or in a callback.
-
-    Each request creates one, so it has no constructor, and its defaults belong to the class.
-    """
-
-    result_count: int = 0
-    """The number of results that make up the answer, as a list; 0: one result, as it is."""
-    results: Sequence[Any] = ()
-    """The results so far, of `result_count`."""
     _task: trio.lowlevel.Task | None = None
     """The task that called `wait`. Trio clears its `custom_sleep_data` when the sleep ends."""
-    _callback: Callable[[outcome.Maybe[Any]], None] | None = None
-    _early: outcome.Maybe[Any] | None = None
-    """The outcome, if it came before the caller began to wait."""
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
@@ -83,30 +30,8 @@ class Waiter:
         # Awaited by the caller: a coroutine of our own here would cost each of them 5 % more.
         return suspend()
 
-    def then(self, callback: Callable[[outcome.Maybe[Any]], None]) -> None:
-        """Register a callback for the result, instead of calling `wait`."""
-        self._callback = callback
-        if self._early is not None:
-            callback(self._early)
-
-    def settle(self, result: object) -> None:
-        """Complete the future with a result."""
-        self._complete(_Result(result))
-
-    @staticmethod
-    def settle_each(waiters: Sequence[Waiter], results: Iterable[object]) -> None:
-        """Complete each future with its result."""
-        shared = NO_RESULT
-        for waiter, result in zip(waiters, results):  # noqa: B905 - the results may be endless
-            if result is not shared.value:
-                shared = _Result(result)
-            waiter._complete(shared)  # noqa: SLF001
-
-    def fail(self, error: QuorumError) -> None:
-        """Complete the future with an error."""
-        self._complete(outcome.Error(error))
-
     def _complete(self, result: Any) -> None:
+        # It does not call the base class, because that would cost each callback a call more.
         task = self._task
         if task is not None:
             if task.custom_sleep_data is self:  # else it was cancelled
@@ -117,16 +42,10 @@ class Waiter:
             self._early = result
 
 
-class SharedWaiter:
+class SharedWaiter(SharedFuture):
     """The result that several tasks wait for. A task costs less here than a `Waiter` of its own."""
 
-    __slots__ = ("_early", "_tasks", "callers", "expires")
-
     def __init__(self) -> None:
-        self.callers = 1
-        """The number of requests that share it, including cancelled ones."""
-        self.expires = inf
-        """The time, on trio's clock, at which the callers get an error."""
         self._tasks: list[trio.lowlevel.Task] = []
         self._early: Any = None
         """The outcome, for a lone caller whose request ended before it began to wait."""
@@ -142,203 +61,28 @@ class SharedWaiter:
 
     def settle(self, result: object) -> None:
         """Give this result to all callers."""
-        self._early = shared = _Result(result)
+        SharedFuture.settle(self, result)
+        self._early = shared = self._result
         for task in self._tasks:
             if task.custom_sleep_data is self:  # else it was cancelled
                 reschedule(task, shared)
 
     def fail(self, error: MakeError) -> None:
         """Give this error to all callers."""
+        SharedFuture.fail(self, error)
         self._early = outcome.Error(error())
         for task in self._tasks:
             if task.custom_sleep_data is self:
                 reschedule(task, outcome.Error(error()))
 
 
+class PendingTasks(Pending[Waiter, SharedWaiter]):
+    """The pending requests of a server whose callers are trio's tasks."""
+
+    def __init__(self, config: Config) -> None:
+        super().__init__(config, trio.current_time, futures=(Waiter, SharedWaiter))
+
+
 async def _after_checkpoint(result: outcome.Maybe[Any]) -> Any:
     await trio.lowlevel.checkpoint()
     return result.unwrap()
-
-
-@define(eq=False)
-class Group:
-    """Callers that share one request to the core."""
-
-    waiters: list[Waiter] = field(factory=list)
-    """Callers without an answer. A group without any is finished."""
-    commands: list[bytes] = field(factory=list)
-    """The commands, until they have an index in the log."""
-    size: int = 0
-    """Payload bytes of the commands."""
-    has_lists: bool = False
-    """True if a caller waits for a list of results."""
-    change: bool = False
-    """True for a change of members: it ends with the configuration that follows its entry."""
-    leaves: bool = False
-    """True if the change removes this server, which then does not see the end of it."""
-    first: Index = 0
-    """Index of the first entry without a result, once the request is in the log."""
-    stop: Index = 0
-    """One past the index of the last entry, once the request is in the log."""
-    term: Term = 0
-    expires: float = inf
-    """The time, on trio's clock, at which the callers get an error."""
-    has_lost_leader: bool = False
-    """True if the leader that appended its entries is gone."""
-
-    @property
-    def entries(self) -> int:
-        """The number of entries that the callers wait for."""
-        return len(self.commands) or len(self.waiters)
-
-    def settle(self, result: object) -> None:
-        """Give this answer to all callers."""
-        Waiter.settle_each(self.waiters, repeat(result))
-        self.waiters.clear()
-
-    def fail(self, error: MakeError) -> None:
-        """Give this error to all callers."""
-        for waiter in self.waiters:
-            waiter.fail(_partly(waiter) if waiter.results else error())
-        self.waiters.clear()
-
-    def hand_out(self, results: Sequence[Any]) -> None:
-        """Distribute the results among the callers in order."""
-        if len(results) == len(self.waiters) and not self.has_lists:
-            Waiter.settle_each(self.waiters, results)
-            self.waiters.clear()
-            return
-        taken = served = 0
-        stop = len(results)
-        for waiter in self.waiters:
-            if taken == stop:
-                break
-            if not waiter.result_count:
-                waiter.settle(results[taken])
-                taken += 1
-            else:
-                missing = waiter.result_count - len(waiter.results)
-                waiter.results = [*waiter.results, *results[taken : taken + missing]]
-                taken = min(taken + missing, stop)
-                if len(waiter.results) < waiter.result_count:
-                    break
-                waiter.settle(waiter.results)
-            served += 1
-        del self.waiters[:served]
-
-
-def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
-    """Return the error for a request that the core refused; `silent` voters do not answer."""
-    match refusal.reason:
-        case Refusal.NOT_LEADER | Refusal.TRANSFERRING:
-            return NotLeader(refusal.leader, silent)
-        case Refusal.STALLED:
-            return DiskStalled(None)
-        case Refusal.REMOVED:
-            return removed()
-        case Refusal.DIFFERS:
-            return differs(in_doubt=False)
-        case Refusal.OVERLOADED:
-            return Overloaded(
-                "too many bytes wait for a majority (uncommitted_bytes_max); nothing was written: "
-                "back off, then retry"
-            )
-        case Refusal.NO_TAKEOVER:
-            return ChangeRefused(f"{refusal.reason.value}; check which server leads, then retry")
-        case Refusal.UNKNOWN:
-            return Indeterminate(
-                "the request was forwarded to the leader, which has not answered: it may have "
-                "happened or may yet; read the state before a retry"
-            )
-        case (
-            Refusal.CHANGE_PENDING
-            | Refusal.CONFLICT
-            | Refusal.UNFIT
-            | Refusal.NO_MAJORITY
-            | Refusal.TOO_LARGE
-            | Refusal.TOO_OLD
-            | Refusal.PASSED
-        ):
-            return ChangeRefused(f"{refusal.reason.value}; nothing was changed")
-
-
-def removed() -> ServerRemoved:
-    """Return the error for a request at a server that does not belong to the cluster any more."""
-    return ServerRemoved(
-        "this server was removed from the cluster; nothing was written: ask another server, and "
-        "stop this one"
-    )
-
-
-def differs(in_doubt: bool) -> StateDiffers:  # noqa: FBT001 - see FinalError
-    """Return the error for a request at a server whose state is not that of the majority."""
-    fate = "an earlier attempt may have happened" if in_doubt else "nothing was written"
-    return StateDiffers(
-        f"{Refusal.DIFFERS.value}; {fate}: ask another server, and see this one's log",
-        never_happened=not in_doubt,
-    )
-
-
-def superseded() -> ProposalError:
-    """Return the error for a command at whose index another term's entry was applied."""
-    return Superseded(
-        "another leader's entry took the place of this one: it is never applied; retrying is safe"
-    )
-
-
-def skipped() -> ProposalError:
-    """Return the error for a command whose index is covered by a snapshot."""
-    return Indeterminate(
-        "a snapshot from the leader replaced this part of the log, so the outcome cannot be seen "
-        "here: it may have happened; read the state before a retry"
-    )
-
-
-def overdue(silent: tuple[NodeId, ...] = ()) -> ProposalError:
-    """Return the error for a command that the log has not decided since the leader was lost."""
-    reason = f" ({', '.join(silent)} do not answer)" if silent else ""
-    return Indeterminate(
-        f"the leader was lost, and no new one has decided since{reason}: it may have happened or "
-        f"may yet; read the state before a retry"
-    )
-
-
-def timed_out() -> ProposalError:
-    """Return the error for a change that has no result after the server's timeout."""
-    return Indeterminate(
-        "the request has no result in time: it may have happened or may yet; read the state before "
-        "a retry"
-    )
-
-
-def read_timed_out() -> ProposalError:
-    """Return the error for a read that has no answer after the server's timeout."""
-    return Unavailable("this server has not confirmed and applied the newest entries in time")
-
-
-def stalled() -> ProposalError:
-    """Return the error for a command that this server cannot apply, because its disk hangs."""
-    return Indeterminate(
-        "the disk of this server has stalled during the request: it may have happened or may yet; "
-        "read the state at another server before a retry"
-    )
-
-
-def interrupted() -> ProposalError:
-    """Return the error for a command that was in the log when this server ended its service."""
-    return Indeterminate(
-        "this server stopped, or was removed, during the request: it may have happened or may yet; "
-        "read the state at another server before a retry"
-    )
-
-
-def stopped() -> QuorumError:
-    """Return the error for a request that came after the server was stopped."""
-    return Stopped("this server has stopped; nothing was written: ask another one")
-
-
-def _partly(waiter: Waiter) -> ProposalError:
-    return Indeterminate(
-        f"the first {len(waiter.results)} of {waiter.result_count} commands happened, in order; "
-        f"the others may or may not: read the state before a retry"
-    )

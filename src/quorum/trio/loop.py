@@ -39,6 +39,7 @@ from quorum.core.events import (
     SearchEnded,
     SnapshotArrived,
 )
+from quorum.core.futures import MakeError
 from quorum.core.messages import (
     Entries,
     Identity,
@@ -58,12 +59,11 @@ from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters
 from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.full_disk import compact_log
-from quorum.trio.futures import MakeError
+from quorum.trio.futures import PendingTasks
 from quorum.trio.inbox import Inbox
 from quorum.trio.lease_reads import LeaseReads
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
-from quorum.trio.pending import Pending
 from quorum.trio.snapshot_sender import SnapshotSender
 from quorum.trio.snapshot_taker import SnapshotTaker
 from quorum.trio.storage_writer import StorageWriter
@@ -91,7 +91,7 @@ class Loop:
         self.counters = Counters()
         self.inbox = Inbox()
         self.lease_reads = LeaseReads(core)
-        self.pending = Pending(config)
+        self.pending = PendingTasks(config)
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         offloader, digests = Offloader(fork=config.fork), None

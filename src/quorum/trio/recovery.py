@@ -25,10 +25,10 @@ from quorum.machine.state_machine import SnapshotData, tell_recovery
 from quorum.storage import Storage
 from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
+from quorum.trio.futures import PendingTasks
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.offloader import Offloader
-from quorum.trio.pending import Pending
 from quorum.trio.snapshot_taker import SnapshotTaker
 
 TERM_LEAP = 1 << 20
@@ -79,7 +79,7 @@ async def finish_recovery(
     if not is_told:
         inbox = Inbox()
         taker = SnapshotTaker(host, storage, Offloader(fork=False), inbox, Counters())
-        await Applier(host, storage, Pending(Config()), inbox, taker).replay(found)
+        await Applier(host, storage, PendingTasks(Config()), inbox, taker).replay(found)
 
     def tell() -> SnapshotData:
         if not is_told:

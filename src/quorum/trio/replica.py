@@ -18,6 +18,7 @@ from attrs import evolve
 from trio import current_time
 
 from quorum.config import Config
+from quorum.core.futures import differs
 from quorum.core.messages import Index, NodeId
 from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
 from quorum.machine.commands import Path, command_of, marked
@@ -31,7 +32,6 @@ from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
 from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
-from quorum.trio.futures import differs
 from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server

@@ -20,6 +20,7 @@ import trio
 from quorum.config import Config
 from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
+from quorum.core.futures import stopped
 from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, QuorumError
@@ -37,7 +38,7 @@ from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
 from quorum.trio.counters import Counters
-from quorum.trio.futures import Waiter, stopped
+from quorum.trio.futures import Waiter
 from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery

@@ -18,6 +18,7 @@ from time import perf_counter
 import trio
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
+from quorum.core.futures import MakeError
 from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
@@ -25,7 +26,7 @@ from quorum.machine.child_process import ChildLost
 from quorum.machine.state_machine import SnapshotData, is_large, snapshot_bytes
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
-from quorum.trio.futures import MakeError, Waiter
+from quorum.trio.futures import Waiter
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import CHECKPOINT, MachineHost
 from quorum.trio.offloader import Offloader

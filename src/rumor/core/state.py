@@ -262,6 +262,8 @@ class State:
     """True once a seed has led to another member."""
     reconnected: tuple[Address, Name | None] | None = None
     """The target of the timer ``FOLLOW_UP``."""
+    open_tickets: set[int] = field(factory=set)
+    """The ticket of each `SendRequest` whose end the driver has not reported yet."""
     pending_requests: dict[int, PendingRequest] = field(factory=dict)
     pending_joins: dict[int, PendingJoin] = field(factory=dict)
     pending_leave: PendingLeave | None = None

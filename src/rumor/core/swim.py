@@ -16,10 +16,12 @@ a member. Time is the argument ``now``, in seconds, and random choices come from
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, assert_never
+from math import inf
+from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from quorumkit.contract import HALF_DONE, ROUNDING, invalid_time, refuse_foreign
 from rumor.config import Config
 from rumor.core import (
     anti_entropy,
@@ -36,7 +38,7 @@ from rumor.core import (
 )
 from rumor.core.awareness import Awareness
 from rumor.core.broadcasts import Priority
-from rumor.core.effects import Effect
+from rumor.core.effects import Effect, SendRequest
 from rumor.core.events import (
     BroadcastRequested,
     Event,
@@ -156,9 +158,12 @@ class Swim:
         clock: int = 0,
         has_cluster_name: bool = True,
     ) -> None:
-        assert 1 <= len(me.name.encode()) <= NAME_BYTES_MAX, me.name
-        assert len(me.meta) <= META_BYTES_MAX, len(me.meta)
-        assert me.health is Health.ALIVE, me.health
+        if not 1 <= len(me.name.encode()) <= NAME_BYTES_MAX:
+            raise ValueError(f"the name {me.name!r} must have 1 to {NAME_BYTES_MAX} bytes")
+        if len(me.meta) > META_BYTES_MAX:
+            raise ValueError(f"metadata of {len(me.meta)} bytes; the limit is {META_BYTES_MAX}")
+        if me.health is not Health.ALIVE:
+            raise ValueError(f"a member starts alive, not as {me.health.name}")
         state = self._state = State(
             config=config,
             random=random,
@@ -183,8 +188,16 @@ class Swim:
             state.schedule.set((due, 0), now + random.random() * interval)
 
     def step(self, events: Iterable[Event], *, now: float) -> list[Effect]:
-        """Handle the events that have happened until `now`, then the timers that are due."""
+        """Handle the events that have happened until `now`, then the timers that are due.
+
+        Raises:
+            ValueError: `now` goes back, or an event has a ticket that is unknown or has ended.
+            TypeError: an event, or its message, is not one of `rumor.core`.
+
+        """
         state = self._state
+        if not state.now - ROUNDING <= now < inf:
+            raise invalid_time(now, state.now)
         late = now - state.schedule.deadline
         state.now = now = max(now, state.now)
         for event in events:
@@ -193,7 +206,11 @@ class Swim:
             isolation.on_late_step(state)
         while now >= state.schedule.deadline and (timer := state.schedule.pop(now)) is not None:
             _on_timer(state, timer)
-        return state.flush()
+        effects = state.flush()
+        for effect in effects:
+            if type(effect) is SendRequest:
+                state.open_tickets.add(effect.ticket)
+        return effects
 
     @property
     def deadline(self) -> float:
@@ -280,9 +297,11 @@ def _on_event(state: State, event: Event) -> None:
             isolation.on_message(state)
             _on_request(state, call, request)
         case ReplyReceived(ticket, reply):
+            _end_ticket(state, ticket)
             isolation.on_message(state)
             _on_reply(state, ticket, reply)
         case RequestFailed(ticket):
+            _end_ticket(state, ticket)
             join.on_request_failed(state, ticket)
         case SeedResolved(tag, seed, contacts):
             join.on_seed_resolved(state, tag, seed, contacts)
@@ -305,7 +324,16 @@ def _on_event(state: State, event: Event) -> None:
         case ForceLeaveRequested(tag, name):
             leave.on_force_leave(state, tag, name)
         case _:
-            assert_never(event)
+            refuse_foreign(event, "an event of rumor.core")
+
+
+def _end_ticket(state: State, ticket: int) -> None:
+    if ticket not in state.open_tickets:
+        raise ValueError(
+            f"the ticket {ticket} is unknown or has ended: each `SendRequest` ends with one "
+            f"`ReplyReceived` or one `RequestFailed`. {HALF_DONE}"
+        )
+    state.open_tickets.remove(ticket)
 
 
 def _on_items(state: State, message: Message, items: Iterable[GossipItem]) -> None:
@@ -324,7 +352,7 @@ def _on_items(state: State, message: Message, items: Iterable[GossipItem]) -> No
             case IHave():
                 pass  # lazy_push handles all of them together, after the message
             case _:
-                assert_never(item)
+                refuse_foreign(item, "a gossip item of rumor.core")
 
 
 def _on_message(state: State, source: Address, message: Message) -> None:
@@ -345,7 +373,7 @@ def _on_message(state: State, source: Address, message: Message) -> None:
         case QueryRelay():
             queries.on_relay(state, message)
         case _:
-            assert_never(message)
+            refuse_foreign(message, "a message of rumor.core")
 
 
 def _on_request(state: State, call: int, request: Request) -> None:
@@ -359,7 +387,7 @@ def _on_request(state: State, call: int, request: Request) -> None:
         case Join():
             join.on_join(state, call, request)
         case _:
-            assert_never(request)
+            refuse_foreign(request, "a request of rumor.core")
 
 
 def _on_reply(state: State, ticket: int, reply: Reply) -> None:

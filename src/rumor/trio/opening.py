@@ -26,8 +26,7 @@ from rumor.trio.datagrams import DatagramTransport, sealer_of
 from rumor.trio.ports import WILDCARDS, OpenPort, Port, open_sockets
 from rumor.trio.snapshot_writer import SnapshotWriter, open_snapshot
 from rumor.trio.statistics import Traffic
-from rumor.trio.view import tags_of
-from rumor.wire.codec import Wire, encode, encode_meta
+from rumor.wire.codec import Wire, encode, encode_meta, tags_of
 from rumor.wire.fields import check_address, check_name
 from rumor.wire.sealing import OVERHEAD_BYTES
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import Any, TypeAlias, cast
 
 from attrs import evolve, frozen
@@ -24,9 +23,8 @@ from rumor.core.effects import (
     Updated,
 )
 from rumor.core.messages import Address, Health, Incarnation, Name, Peer, RunId, UserEvent
-from rumor.errors import ProtocolError
 from rumor.trio.polls import Question
-from rumor.wire.codec import decode_meta
+from rumor.wire.codec import tags_of
 
 
 @frozen
@@ -69,14 +67,6 @@ MembershipEvent: TypeAlias = (
 
 AgentEvent: TypeAlias = MembershipEvent | UserEvent | Question | RecordChanged
 """The items of a subscription."""
-
-
-def tags_of(meta: bytes) -> Mapping[str, str]:
-    """Return metadata as users see it; none if it cannot be read."""
-    try:
-        return MappingProxyType(decode_meta(meta))
-    except ProtocolError:
-        return MappingProxyType({})
 
 
 def member_of(peer: Peer) -> Member:

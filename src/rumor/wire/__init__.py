@@ -1,1 +1,5 @@
 """Gossip datagrams as bytes: fields, codec, compression and encryption."""
+
+from quorumkit.lazy import lazy_names
+
+__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

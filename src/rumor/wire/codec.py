@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from hashlib import blake2b
+from types import MappingProxyType
 from typing import Any, Final
 
 import cbor2
@@ -182,6 +183,14 @@ def decode_meta(data: bytes) -> dict[str, str]:
     ):
         raise ProtocolError("metadata must map text to text")
     return meta
+
+
+def tags_of(meta: bytes) -> Mapping[str, str]:
+    """Return metadata as users see it; none if it cannot be read."""
+    try:
+        return MappingProxyType(decode_meta(meta))
+    except ProtocolError:
+        return MappingProxyType({})
 
 
 def _decode(data: bytes) -> Any:

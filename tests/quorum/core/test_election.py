@@ -206,11 +206,12 @@ def test_a_server_that_was_cut_off_does_not_disturb_when_it_returns(make_group):
 def test_duplicate_and_late_votes_elect_no_leader():
     """Votes are counted by voter and in their own ballot only."""
     candidate = make(pre_vote=False)
-    (write,) = persists(candidate.step([], now=candidate.deadline))
+    now = candidate.deadline
+    (write,) = persists(candidate.step([], now=now))
     effects = [
-        *candidate.step([Persisted(write.ticket)], now=candidate.deadline - 0.1),
-        *candidate.step([Received("b", VoteReply(0, granted=True))] * 3, now=0.0),
-        *candidate.step([Received("b", VoteReply(1, granted=True, pre_vote=True))], now=0.0),
+        *candidate.step([Persisted(write.ticket)], now=now),
+        *candidate.step([Received("b", VoteReply(0, granted=True))] * 3, now=now),
+        *candidate.step([Received("b", VoteReply(1, granted=True, pre_vote=True))], now=now),
     ]
 
     assert Role.CANDIDATE is candidate.statistics().role
@@ -222,12 +223,13 @@ def test_a_candidate_counts_its_own_vote_only_when_it_is_durable():
     five = Recovered(mark=SnapshotMark(members=Members(voters=tuple("abcde"))))
     config = Config(pre_vote=False)
     candidate = Raft("a", five, config, now=0.0, random=random.Random(1))
-    (write,) = persists(candidate.step([], now=candidate.deadline))
+    now = candidate.deadline
+    (write,) = persists(candidate.step([], now=now))
     yes = VoteReply(1, granted=True)
-    candidate.step([Received("b", yes), Received("c", yes)], now=0.0)
+    candidate.step([Received("b", yes), Received("c", yes)], now=now)
     assert Role.CANDIDATE is candidate.statistics().role
 
-    candidate.step([Persisted(write.ticket)], now=0.0)
+    candidate.step([Persisted(write.ticket)], now=now)
 
     assert Role.LEADER is candidate.statistics().role
 
@@ -247,9 +249,10 @@ def test_a_lone_server_leads_when_its_vote_is_durable(make_group):
 def test_a_higher_term_in_a_refusal_is_taken_over_without_a_vote():
     """Seeing a term is not granting a vote in it."""
     candidate = make(pre_vote=False)
-    candidate.step([], now=candidate.deadline)
+    now = candidate.deadline
+    candidate.step([], now=now)
 
-    effects = candidate.step([Received("b", VoteReply(7, granted=False))], now=0.0)
+    effects = candidate.step([Received("b", VoteReply(7, granted=False))], now=now)
 
     assert (persists(effects)[0].term, persists(effects)[0].vote) == (7, None)
     assert Role.FOLLOWER is candidate.statistics().role
@@ -313,7 +316,8 @@ def test_timeout_now_of_another_term_or_sender_is_ignored(make_group):
     term = group.nodes["b"].statistics().term
     follower = group.nodes["a"]
 
-    follower.step([Received("c", TimeoutNow(term)), Received("b", TimeoutNow(term - 1))], now=0.0)
+    events = [Received("c", TimeoutNow(term)), Received("b", TimeoutNow(term - 1))]
+    follower.step(events, now=group.now)
 
     assert term == follower.statistics().term
 
@@ -331,13 +335,14 @@ def test_the_same_events_give_the_same_effects():
     assert stories[0] == stories[1]
 
 
-def test_a_clock_that_goes_back_is_ignored():
+def test_a_clock_that_goes_back_is_refused():
     """A clock that jumps back moves no deadline."""
     server = make()
     server.step([], now=0.2)
     deadline = server.deadline
 
-    server.step([], now=-100.0)
+    with pytest.raises(ValueError, match="monotonic"):
+        server.step([], now=-100.0)
 
     assert deadline == server.deadline
 

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorum.config import Config
-from quorum.core.codec import MEMBERS_BYTES_MAX
+from quorum.core.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
     NAME_BYTES_MAX,
@@ -40,7 +40,6 @@ from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
 from quorum.net.wire import (
     CHUNK_BYTES_MAX,
-    COMMANDS_MAX,
     VERSION,
     Hello,
     Purpose,

@@ -229,10 +229,11 @@ def test_clocks_are_set_alike_in_both_directions() -> None:
         assert (slow.swim.clock, fast.swim.clock) == (7, 7)
 
 
-def test_an_unsolicited_reply_is_ignored() -> None:
+def test_an_unsolicited_reply_is_refused() -> None:
     """A ticket from before a restart changes nothing."""
     bench = Bench("a", config=QUIET)
-    bench.step(ReplyReceived(999, Push((record("x"),))), RequestFailed(998))
+    with pytest.raises(ValueError, match="ticket 999"):
+        bench.step(ReplyReceived(999, Push((record("x"),))))
 
     assert "x" not in bench.swim.members
 

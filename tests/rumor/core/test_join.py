@@ -90,13 +90,11 @@ def test_the_next_address_of_a_seed_is_tried_when_one_fails() -> None:
     bench = Bench(config=QUIET)
     requests = only(SendRequest, bench.join(PODS, tag=8))
     tried = {request.to for request in requests}
-    for request in requests:
-        effects = bench.step(RequestFailed(request.ticket))
+    while len(tried) < 20:
+        effects = bench.step(RequestFailed(requests.pop(0).ticket))
         requests += only(SendRequest, effects)
         tried.update(addresses(effects))
-        if len(tried) == 20:
-            break
-    effects = bench.step(ReplyReceived(requests[-1].ticket, Push((record("a"),))))
+    effects = bench.step(ReplyReceived(requests.pop().ticket, Push((record("a"),))))
 
     assert [Completed(8, 1)] == only(Completed, effects)
     assert [] == addresses(bench.step(*(RequestFailed(each.ticket) for each in requests)))

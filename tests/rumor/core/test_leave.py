@@ -132,7 +132,7 @@ def test_force_leave_of_a_dead_member_spreads_to_all() -> None:
     bench = Bench("a", "x", config=CALM)
     bench.fail("x")
     effects = bench.step(ForceLeaveRequested(1, "x"))
-    sent = bench.run(2, dead=("x",))
+    sent = bench.run(bench.now + 2, dead=("x",))
 
     assert (only(Completed, effects), bench.peer("x").health) == ([Completed(1, 1)], Health.LEFT)
     assert [type(n) for n in notifications(effects)] == [Left]

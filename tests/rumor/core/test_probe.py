@@ -337,7 +337,8 @@ def test_any_other_answer_over_the_stream_does_not_count(answer: StreamAck | Sam
     else:
         effects = bench.step(RequestFailed(exchange.ticket)) if answer is None else []
     effects += bench.run(bench.now + 0.6)
-    bench.step(ReplyReceived(exchange.ticket, StreamAck(ping.target)))
+    if answer == "late":
+        bench.step(ReplyReceived(exchange.ticket, StreamAck(ping.target)))
 
     assert [e.member.name for e in only(Suspected, effects)] == ["a"]
     assert bench.swim.statistics().probes_by_stream == 0

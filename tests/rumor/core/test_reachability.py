@@ -113,11 +113,11 @@ def test_a_member_that_is_dead_or_gone_is_not_unreachable_any_more(end: type[Not
 
 
 def test_an_answer_of_another_member_is_ignored() -> None:
-    """Acks and replies under another name do not count."""
+    """Acks for no probe of ours, and pings of others, do not count."""
     bench = two()
     for _ in range(2 * INDIRECT_MIN):
         bench.hear(message=Ack(999, "a"))
-        bench.step(ReplyReceived(999, StreamAck("a")), RequestReceived(1, StreamPing("me")))
+        bench.step(RequestReceived(1, StreamPing("me")))
     assert bench.swim.statistics().unreachable == 0
     assert only(SendReply, bench.step(RequestReceived(2, StreamPing("me"))))
 

@@ -6,11 +6,12 @@ from math import inf
 from random import Random
 
 import pytest
+from attrs import evolve
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rumor.config import Config
-from rumor.core.effects import Effect
+from rumor.core.effects import Effect, SendRequest
 from rumor.core.events import (
     BroadcastRequested,
     Event,
@@ -82,8 +83,8 @@ def test_the_member_list_cannot_be_written_from_outside() -> None:
     ],
 )
 def test_an_invalid_own_record_is_a_bug_of_the_caller(me: Peer) -> None:
-    """The core asserts; the driver checks before."""
-    with pytest.raises(AssertionError):
+    """The core refuses it; the driver checks before."""
+    with pytest.raises(ValueError, match=r"bytes|alive"):
         Swim(me, Config(), now=0.0, random=Random(1), encode=encode)
 
 
@@ -112,11 +113,12 @@ def test_statistics_count_members_by_health() -> None:
 
 
 def test_time_does_not_run_backwards() -> None:
-    """A clock that is set back is taken as standing still."""
+    """A clock that is set back is refused, and moves no deadline."""
     bench = Bench("a")
     bench.step(now=100.0)
     deadline = bench.swim.deadline
-    bench.step(now=50.0)
+    with pytest.raises(ValueError, match="monotonic"):
+        bench.step(now=50.0)
 
     assert bench.swim.deadline == deadline > 100
 
@@ -193,16 +195,29 @@ events: st.SearchStrategy[Event] = st.one_of(
 histories = st.lists(st.tuples(st.floats(0, 3), st.lists(events, max_size=3)), max_size=25)
 
 
+def with_open_tickets(batch: list[Event], tickets: list[int]) -> list[Event]:
+    """Let each end of a request use up one of the open tickets; leave it out if there is none."""
+    valid: list[Event] = []
+    for event in batch:
+        if not isinstance(event, ReplyReceived | RequestFailed):
+            valid.append(event)
+        elif tickets:
+            valid.append(evolve(event, ticket=tickets.pop(event.ticket % len(tickets))))
+    return valid
+
+
 def play(history: list[tuple[float, list[Event]]], *, leaves: bool) -> list[list[Effect]]:
     """Give a history to a new member."""
     now = 0.0
     swim = Swim(Peer("me", address_of("me")), Config(), now=now, random=Random(7), encode=encode)
     effects = []
     incarnation = 0
+    tickets: list[int] = []
     leave_message: list[Event] = [LeaveRequested(1)] if leaves else []
     for wait, batch in [*history, (0.1, leave_message), *history]:
         now += wait
-        effects.append(swim.step(batch, now=now))
+        effects.append(swim.step(with_open_tickets(batch, tickets), now=now))
+        tickets += [each.ticket for each in effects[-1] if isinstance(each, SendRequest)]
         gossip_in(effects[-1])  # the others can read all of it
         me = swim.members["me"]
         assert me.health is Health.ALIVE or (leaves and me.health is Health.LEFT)

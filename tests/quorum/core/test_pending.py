@@ -1,4 +1,4 @@
-"""Tests of quorum.trio.pending and waiting: every caller gets its own answer, exactly once."""
+"""Tests of quorum.core.pending with trio: every caller gets its own answer, exactly once."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from hypothesis import strategies as st
 from trio.testing import wait_all_tasks_blocked
 
 from quorum import Config, Entries, Indeterminate, Members, NotLeader, Stopped, Superseded
+from quorum.core import pending as pending_module
 from quorum.core.effects import Refusal, Refuse
 from quorum.core.events import MembersProposed, Proposed, ReadRequested, TransferRequested
+from quorum.core.futures import stopped
 from quorum.core.messages import Kind
-from quorum.trio import pending as pending_module
-from quorum.trio.futures import stopped
-from quorum.trio.pending import Pending
+from quorum.trio.futures import PendingTasks
 
 
 @pytest.fixture
 def pending():
     """An empty set of pending requests."""
-    return Pending(Config())
+    return PendingTasks(Config())
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_changes_and_transfers_go_alone(pending):
 
 def test_groups_are_bounded_in_entries_and_bytes():
     """A group is admitted or refused whole, so it does not grow without limit."""
-    pending = Pending(evolve(Config(), entries_max=3, message_bytes_max=10))
+    pending = PendingTasks(evolve(Config(), entries_max=3, message_bytes_max=10))
     for command in (b"a", b"b", b"c", b"d", b"e" * 10, b"f"):
         pending.propose(command)
     pending.propose_many([b"g"] * 5)
@@ -317,7 +317,7 @@ def test_however_runs_are_cut_every_caller_gets_what_is_its_own(calls, cuts, ove
 
 async def decide(calls, cuts, overruled_after):
     """Propose (a number is a `propose_many`, 0 a `propose`), apply in pieces, collect."""
-    pending = Pending(Config())
+    pending = PendingTasks(Config())
     outcomes: list[Any] = [None] * len(calls)
 
     async def wait(number, waiter):

@@ -13,7 +13,7 @@ A server that lost its leader may never see an entry that decides. Its callers t
 `DOUBT_TIMEOUTS` election timeouts at most. No request waits longer than `Pending.timeout`. One
 timer serves all of them, because a cancel scope for each would cost much of the throughput.
 
-A proposal has its own `Waiter`, and readers share one. All callers of a batch are woken in a loop.
+A proposal has its own `Future`, and readers share one. All callers of a batch are woken in a loop.
 """
 
 from __future__ import annotations
@@ -22,12 +22,10 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from math import inf
-from typing import Any, NoReturn
-
-import trio
+from typing import Any, Generic, NoReturn, TypeVar, overload
 
 from quorum.config import Config
-from quorum.core.codec import MEMBERS_BYTES_MAX
+from quorum.core.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
 from quorum.core.effects import Refuse
 from quorum.core.events import (
     Event,
@@ -38,14 +36,11 @@ from quorum.core.events import (
     TransferRequested,
     UpgradeProposed,
 )
-from quorum.core.messages import Entries, Index, Members, NodeId, Term
-from quorum.errors import Overloaded
-from quorum.net.wire import COMMANDS_MAX
-from quorum.trio.futures import (
+from quorum.core.futures import (
+    Future,
     Group,
     MakeError,
-    SharedWaiter,
-    Waiter,
+    SharedFuture,
     interrupted,
     overdue,
     read_timed_out,
@@ -55,6 +50,8 @@ from quorum.trio.futures import (
     superseded,
     timed_out,
 )
+from quorum.core.messages import Entries, Index, Members, NodeId, Term
+from quorum.errors import Overloaded
 
 DOUBT_TIMEOUTS = 10
 """Election timeouts for which a proposal waits for its result after the leader was lost."""
@@ -63,20 +60,50 @@ LONE_BATCHES = 8
 """After so many batches in a row with a single request, the next one is expected to be alone."""
 
 
-class Pending:
-    """All requests of one server that have no answer yet."""
+F = TypeVar("F", bound=Future)
+S = TypeVar("S", bound=SharedFuture)
 
-    def __init__(self, config: Config) -> None:
+
+class Pending(Generic[F, S]):
+    """All requests of one server that have no answer yet.
+
+    Args:
+        config: the settings of the core.
+        clock: returns the time that the core is given, in seconds. Only `timeout` needs it.
+        futures: subclasses of `Future` and `SharedFuture`, if callbacks are not enough.
+
+    """
+
+    @overload
+    def __init__(
+        self: Pending[Future, SharedFuture], config: Config, clock: Callable[[], float]
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self, config: Config, clock: Callable[[], float], *, futures: tuple[type[F], type[S]]
+    ) -> None: ...
+
+    def __init__(
+        self,
+        config: Config,
+        clock: Callable[[], float],
+        *,
+        futures: tuple[type[Any], type[Any]] = (Future, SharedFuture),
+    ) -> None:
         self._config = config
+        self._clock = clock
+        self._future: type[F] = futures[0]
+        self._shared_future: type[S] = futures[1]
         self._tags = count(1)
         self._waiting = 0
         self._waiting_max = config.pending_max
         self._bytes = 0
         """The size of the commands that are gathered or asked."""
         self._gathered: list[Group] = []
-        self._new_reads: dict[tuple[bool, float], SharedWaiter] = {}
+        self._new_reads: dict[tuple[bool, float], S] = {}
         """Reads that the core has not seen yet. Only these may be joined by further callers."""
-        self._reads: dict[Tag, SharedWaiter] = {}
+        self._reads: dict[Tag, S] = {}
         self._events: list[Event] = []
         self._asked: dict[Tag, Group] = {}
         self._admitted: list[Group] = []
@@ -90,7 +117,7 @@ class Pending:
         self.timeout = inf
         """Seconds after which a request without an answer fails."""
         self.deadline: float = inf
-        """The time, on trio's clock, at which `expire` must be called."""
+        """The time, on the driver's clock, at which `expire` must be called."""
 
     def __len__(self) -> int:
         return self._waiting
@@ -101,25 +128,25 @@ class Pending:
 
     # Requests of callers.
 
-    def propose(self, command: bytes) -> Waiter:
+    def propose(self, command: bytes) -> F:
         """Request that a command is replicated."""
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}")
         group = self._group_with_room(1, len(command))
-        waiter = Waiter()
+        waiter = self._future()
         group.waiters.append(waiter)
         group.commands.append(command)
         if len(group.waiters) == 1:
             self.on_request()
         return waiter
 
-    def propose_many(self, commands: Sequence[bytes]) -> Waiter:
+    def propose_many(self, commands: Sequence[bytes]) -> F:
         """Request that commands are replicated next to each other, all or none."""
         if len(commands) > COMMANDS_MAX:
             raise ValueError(f"{len(commands)} commands in one call, the limit is {COMMANDS_MAX}")
         if set(map(type, commands)) != {bytes}:
             raise TypeError("each command must be bytes; nothing was proposed")
-        waiter = Waiter()
+        waiter = self._future()
         waiter.result_count = len(commands)
         group = self._group_with_room(len(commands), sum(map(len, commands)))
         group.waiters.append(waiter)
@@ -128,7 +155,7 @@ class Pending:
         self.on_request()
         return waiter
 
-    def read(self, *, lease: bool = False, max_age: float = 0.0) -> SharedWaiter:
+    def read(self, *, lease: bool = False, max_age: float = 0.0) -> S:
         """Request a read barrier. Equal requests of one turn share one round (thesis 6.4)."""
         if self._waiting >= self._waiting_max:
             self._reject()
@@ -136,7 +163,7 @@ class Pending:
         waiter = self._new_reads.get((lease, max_age))
         if waiter is None:
             tag = next(self._tags)
-            waiter = self._new_reads[lease, max_age] = self._reads[tag] = SharedWaiter()
+            waiter = self._new_reads[lease, max_age] = self._reads[tag] = self._shared_future()
             waiter.expires = self._next_expiry()
             self._events.append(ReadRequested(tag, lease, max_age))
             self.on_request()
@@ -144,7 +171,7 @@ class Pending:
             waiter.callers += 1
         return waiter
 
-    def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> Waiter:
+    def change(self, members: Members, expected: Index | None, *, leaves: bool = False) -> F:
         """Request a change of members; with `leaves` it removes this server."""
         size, limit = len(members.to_bytes()), MEMBERS_BYTES_MAX // 2
         if size > limit:  # the joint configuration contains the old members as well
@@ -158,14 +185,14 @@ class Pending:
         self.on_request()
         return waiter
 
-    def upgrade(self, version: int) -> Waiter:
+    def upgrade(self, version: int) -> F:
         """Request that the cluster uses a version of the machine from now on."""
         waiter = self._new_waiter()
         self._events.append(UpgradeProposed(self._ask(Group([waiter])), version))
         self.on_request()
         return waiter
 
-    def transfer(self, to: NodeId) -> Waiter:
+    def transfer(self, to: NodeId) -> F:
         """Request a transfer of leadership."""
         waiter = self._new_waiter()
         self._events.append(TransferRequested(self._ask(Group([waiter])), to))
@@ -214,6 +241,11 @@ class Pending:
 
     def applied(self, run: Entries, results: Sequence[Any]) -> None:
         """Give the results of applied entries to their callers; there is one for each entry."""
+        if len(results) != len(run.terms):
+            raise ValueError(
+                f"{len(results)} results for {len(run.terms)} entries; no caller was answered: "
+                f"give one for each entry, and None for those that are not commands"
+            )
         for group in self._admitted:
             if group.first <= run.last and group.first < group.stop:
                 self._decide(group, run, results)
@@ -277,7 +309,7 @@ class Pending:
         for tag in [tag for tag, waiter in self._reads.items() if waiter.expires <= now]:
             self._take_read(tag).fail(read_timed_out)
         self._new_reads = {key: it for key, it in self._new_reads.items() if it.expires > now}
-        waiting: list[Group | SharedWaiter] = [*self._admitted, *self._asked.values()]
+        waiting: list[Group | SharedFuture] = [*self._admitted, *self._asked.values()]
         waiting += self._reads.values()
         self.deadline = min((each.expires for each in waiting), default=inf)
 
@@ -306,11 +338,11 @@ class Pending:
 
     # Helpers.
 
-    def _new_waiter(self) -> Waiter:
+    def _new_waiter(self) -> F:
         if self._waiting >= self._waiting_max:
             self._reject()
         self._waiting += 1
-        return Waiter()
+        return self._future()
 
     def _reject(self) -> NoReturn:
         self.raise_if_closed()
@@ -358,7 +390,7 @@ class Pending:
         """Return the time at which a new request fails, and let `deadline` cover it."""
         if self.timeout == inf:
             return inf
-        expires = trio.current_time() + self.timeout
+        expires = self._clock() + self.timeout
         self.deadline = min(self.deadline, expires)
         return expires
 
@@ -368,7 +400,7 @@ class Pending:
         self._bytes -= group.size
         return group
 
-    def _take_read(self, tag: Tag) -> SharedWaiter:
+    def _take_read(self, tag: Tag) -> S:
         waiter = self._reads.pop(tag)
         self._waiting -= waiter.callers
         return waiter
@@ -377,7 +409,11 @@ class Pending:
         """Settle the part of this group that the run decides, from `group.first` on."""
         start = group.first - run.first
         stop = min(group.stop, run.last + 1) - run.first
-        assert start >= 0, "runs are applied without gaps, or `skipped` says so"
+        if start < 0:
+            raise ValueError(
+                f"entry {run.first} was applied before entry {group.first}: report each `Apply` "
+                f"to `applied` in order, and each `Restore` to `skipped`"
+            )
         happened = _count_from(run.terms, start, stop, group.term)
         if happened < stop - start:
             # Another leader's entry replaced this one, and so all that followed it.
