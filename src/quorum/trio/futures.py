@@ -45,10 +45,11 @@ class Waiter(Future):
 class SharedWaiter(SharedFuture):
     """The result that several tasks wait for. A task costs less here than a `Waiter` of its own."""
 
+    _early: Any = None
+    """The outcome, for a lone caller whose request ended before it began to wait."""
+
     def __init__(self) -> None:
         self._tasks: list[trio.lowlevel.Task] = []
-        self._early: Any = None
-        """The outcome, for a lone caller whose request ended before it began to wait."""
 
     def wait(self) -> Awaitable[Any]:
         """Sleep until `settle` or `fail`; return or raise what they were given."""
