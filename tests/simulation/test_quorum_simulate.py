@@ -17,6 +17,7 @@ from quorum import NOW, CommandFailed, CommandMachine, Moment, QuorumError, comm
 from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
 from quorum.testing import SimulationFailed, simulate
+from quorum.testing.determinism import CAUSES
 from quorum.testing.simulation import Faults
 
 CRASHES = Faults(timed=("crash",), interval=0.5)
@@ -93,7 +94,7 @@ def test_a_machine_with_its_own_randomness_is_found():
 
 @define
 class Jobs:
-    """Two fields share their jobs, until a snapshot makes two of each."""
+    """Two fields share their jobs."""
 
     all: dict[int, list[str]] = field(factory=dict)
     waiting: list[list[str]] = field(factory=list)
@@ -117,13 +118,32 @@ async def work(client):
     await client.replica.do(Jobs.claim)
 
 
+def test_an_object_in_two_places_survives_snapshots():
+    """Restored servers stay equal to the others."""
+    simulate(Jobs, workload=work, seeds=range(2))
+
+
+@define
+class LuckyJobs(Jobs):
+    """Each server gives its jobs other numbers."""
+
+    @command
+    def claim(self) -> None:
+        """Change the state by chance."""
+        self.all[0] = [f"runs {random.random()}"]
+
+
 def test_states_that_differ_are_reported_with_command_field_and_causes():
     """All results are alike, so there is nothing else to see."""
-    said = found_in(Jobs, work)
 
-    assert re.search(r"differs from .* after entry \d+, `(submit|claim)`, or one before it", said)
-    assert re.search(r", in `all` \(.*'waits'.*'runs'|, in `all` \(.*'runs'.*'waits'", said)
-    assert "one object in two places (a snapshot makes two of it)" in said
+    async def claim(client):
+        await client.replica.do(LuckyJobs.claim)
+
+    said = found_in(LuckyJobs, claim)
+
+    assert re.search(r"differs from .* after entry \d+, `claim`, or one before it", said)
+    assert re.search(r", in `all` \(.*'runs 0.*, not .*'runs 0", said)
+    assert CAUSES in said
 
 
 def test_an_instance_or_an_asyncio_workload_gets_a_clear_error():
