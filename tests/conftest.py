@@ -84,6 +84,11 @@ def pytest_xdist_auto_num_workers() -> int:
     return (os.cpu_count() or 1) + 1
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Start with the runbooks and benchmarks: they wait a lot, which other tests can fill."""
+    items.sort(key=lambda item: item.path.parent != ROOT / "tests")
+
+
 def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
     gc.collect()

@@ -149,7 +149,7 @@ async def measure_cache(options: argparse.Namespace) -> Rows:
     runs = 1000 if options.quick else 100_000
     await trio.lowlevel.checkpoint()
     return [
-        row(f"cached look-up, {count} instances", size.cached(count, runs), "us", 5)
+        row(f"cached look-up, {count} instances", await size.cached(count, runs), "us", 5)
         for count in (10, 100)
     ]
 

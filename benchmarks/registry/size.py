@@ -146,7 +146,7 @@ async def measure(registry: Registry, count: int, *, runs: int) -> dict[str, flo
     return result
 
 
-def cached(size: int, runs: int) -> float:
+async def cached(size: int, runs: int) -> float:
     """Time a lookup in a subscriber's copy of a service of this size, in microseconds."""
     nodes = [Node(f"node-{number}", f"10.0.0.{number + 1}") for number in range(size)]
     checks = (CheckState("c", Status.PASSING),)
@@ -158,7 +158,7 @@ def cached(size: int, runs: int) -> float:
         return WatchUpdate(Delta.of_rows(Instance, 1, found), 0.0, "epoch")
 
     cache = Subscription("web", Direct(answer), random=Random()).without_task()
-    trio.run(cache.__anext__)
+    await anext(cache)
     begun = time.perf_counter()
     for _ in range(runs):
         view = cache.lookup(healthy=True)
