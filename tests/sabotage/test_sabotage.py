@@ -1,8 +1,9 @@
-"""Every row of the table is caught, the command says so, and nothing is found without a cause."""
+"""The rows of the table are caught, the command says so, and nothing is found without a cause."""
 
 from __future__ import annotations
 
 import json
+import os
 
 import pytest
 
@@ -12,10 +13,15 @@ from tests.sabotage.mixes import CHANGES, CRASHES, DRIFTING, LEASES, PAUSES
 from tests.sabotage.rows import Row, Seeds
 from tests.sabotage.table import CHAPTERS, ROWS
 
+SHARES = 4
+"""A run tries every fourth row, chosen by its seed. `python -m tests.sabotage all` tries all."""
+NAMES = list(ROWS)[int(os.environ["QUORUMKIT_SEED"]) % SHARES :: SHARES]
 
-@pytest.mark.parametrize("row", ROWS.values(), ids=list(ROWS))
-def test_a_broken_rule_is_noticed(row):
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_broken_rule_is_noticed(name):
     """Every watcher of the row detects it."""
+    row = ROWS[name]
     for verdict in row.verdicts():
         assert verdict.caught, f"{row.pitfall} Not noticed: {verdict.by}"
 

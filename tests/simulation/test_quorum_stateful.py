@@ -72,4 +72,4 @@ def test_a_machine_that_forgets_is_found():
     once = settings(EXAMPLES, phases=[Phase.generate])  # to make the story short takes long
     with pytest.raises(AssertionError, match="State Machine Safety") as caught:
         run_state_machine_as_test(Forgetting, settings=once)
-    assert "state.crash(server='n" in "\n".join(caught.value.__notes__)
+    assert "state.add(number=" in "\n".join(caught.value.__notes__)

@@ -134,7 +134,9 @@ def on_request_failed(state: State, ticket: int) -> None:
 
 def _end_request(state: State, request: PendingRequest, *, has_answered: bool) -> None:
     """Go on with the join that a request belongs to."""
-    tag, name = request.join or (0, 0)
+    if request.join is None:
+        return
+    tag, name = request.join
     join = state.pending_joins.get(tag)
     if join is None:
         return
