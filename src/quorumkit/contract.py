@@ -1,4 +1,4 @@
-"""What both cores require of their drivers, and the errors for a driver that breaks it."""
+"""The errors with which both cores refuse a driver that breaks their contract."""
 
 from __future__ import annotations
 

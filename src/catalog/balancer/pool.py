@@ -109,7 +109,7 @@ class Endpoint:
 
 @frozen
 class EndpointStatistics:
-    """What a balancer has observed of one instance."""
+    """The request counts, latency and ejection state of one instance."""
 
     endpoint: Endpoint
     requests: int

@@ -52,7 +52,7 @@ REMOVAL_SECONDS_MAX: Final = 5.0
 
 @frozen
 class RaftSetup:
-    """What a server needs to take part in Raft."""
+    """The bootstrap state, storage and links with which a Raft server is opened."""
 
     state: BootstrapState
     storage: quorum.Storage

@@ -1,4 +1,4 @@
-"""What the store asks of each table, and the parts from which tables are built.
+"""The interface between the store and its tables, and the parts from which tables are built.
 
 Most features use `Table`, whose content is `Rows`. A feature that needs another layout in memory,
 such as the sorted keys, derives its own class from `Content` and declares it with `BaseTable`.

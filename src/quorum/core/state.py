@@ -105,7 +105,7 @@ class Difference:
 
 @define
 class Comparison:
-    """What a server knows about the states of the replicas (see `comparison`)."""
+    """The state digests of this server and of the others (see `comparison`)."""
 
     own: dict[Index, tuple[Digest, float]] = field(factory=dict)
     """Our digests, oldest first, each with the time at which it was reported."""

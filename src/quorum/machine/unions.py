@@ -41,7 +41,7 @@ NATIVE_TYPES: Final = (
 
 
 class _Record(NamedTuple):
-    """What can be seen of a class in its encoded values."""
+    """The fields by which the decoder recognizes one member of a union."""
 
     member: Any
     fields: Collection[str]

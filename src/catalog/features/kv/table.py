@@ -56,7 +56,7 @@ class Tombstone:
 
 @frozen
 class KeysHead:
-    """What a snapshot has of deleted keys."""
+    """The tombstones of deleted keys, as a snapshot stores them."""
 
     tombstones: tuple[tuple[str, Tombstone], ...]
     """Oldest first."""

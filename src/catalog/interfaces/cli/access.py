@@ -70,7 +70,7 @@ Lifetime: TypeAlias = Annotated[float, duration(366 * 86400.0)]
 @Parameter(name="*")
 @attrs.frozen(kw_only=True)
 class Grants:
-    """What a token or a role may do.
+    """The flags that give policies and identities to a token or a role.
 
     Args:
         policy: Add a policy.

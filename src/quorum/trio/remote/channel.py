@@ -67,7 +67,7 @@ class _Line:
 
 
 class View:
-    """The cluster that a caller has used last. It is told once when that has been recovered."""
+    """The ID of the cluster that a caller used last. After a recovery, one request fails."""
 
     def __init__(self) -> None:
         self._cluster_id = ""
