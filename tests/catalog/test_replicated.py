@@ -107,12 +107,7 @@ async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventu
         assert 1 == await client.do(Counter.add, 1)
 
 
-NOT_ALWAYS_CALLED = pytest.mark.xfail(
-    reason="a known fault: under load, a removed founder was once not called in time", strict=False
-)
-
-
-@pytest.mark.parametrize("is_removed", [False, pytest.param(True, marks=NOT_ALWAYS_CALLED)])
+@pytest.mark.parametrize("is_removed", [False, True])
 async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tmp_path, is_removed):
     """It knows no other address. Its cluster calls it, also after it has been removed."""
     servers = Servers(nursery)

@@ -152,12 +152,15 @@ async def call_founders(gossip: rumor.Agent, agents: KnownAgents) -> None:
     """Keep calling the servers that are gone, and that would bootstrap alone with an empty disk.
 
     Raft stops calling a server when it is removed, and gossip tries failed members too rarely.
+    The calls go on until it takes part in Raft: it may refute its failure, and still know nobody.
     """
     while True:
         gone = {
             name: one.address
             for name, one in agents.known.items()
-            if one.metadata.expect == 1 and not one.alive and name != gossip.name
+            if one.metadata.expect == 1
+            and not (one.alive and one.metadata.agreed)
+            and name != gossip.name
         }
         if not gone or not agents.me.alive:
             await agents.wait_change()

@@ -159,6 +159,8 @@ async def _rejoin(agent: Agent, known: Mapping[Name, Address]) -> None:
 
 
 def _check(name: Name, bind: Address, advertise: Address | None, cluster: str | None) -> None:
+    if isinstance(bind, str):
+        raise ConfigError(f"bind={bind!r} must be a host and a port, such as ('10.0.0.1', 7946)")
     try:
         check_name(name)
         if advertise is not None:

@@ -7,7 +7,7 @@ from attrs import evolve
 
 from rumor.config import Config
 from rumor.core.effects import Completed, Effect, ResolveSeeds, Send, SendReply, SendRequest
-from rumor.core.events import JoinRequested, ReplyReceived, RequestFailed, RequestReceived
+from rumor.core.events import JoinRequested, Received, ReplyReceived, RequestFailed, RequestReceived
 from rumor.core.join import PARALLEL
 from rumor.core.messages import (
     Address,
@@ -255,3 +255,13 @@ def test_a_seed_that_starts_late_is_joined_although_both_sides_have_members() ->
     early.join([])
 
     assert Refused(Refusal.OTHER_CLUSTER) != contact(early, member("y", "b", seeds=()))
+
+
+def test_a_request_that_belongs_to_no_join_leaves_a_join_alone() -> None:
+    """A ping with another fingerprint starts an exchange; its reply is no answer of a seed."""
+    bench = Bench(config=QUIET)
+    ping = Ping(0, "a", "me", b"ffffffffffffffff")
+    (exchange,) = only(SendRequest, bench.step(Received(address_of("a"), ping, ())))
+    bench.join(address_of("b"), tag=0)
+
+    assert [] == only(Completed, bench.step(ReplyReceived(exchange.ticket, Same())))

@@ -1,0 +1,37 @@
+"""The servers call a sole founder that might start a second cluster."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+
+from catalog.cluster.bootstrap_task import CALL_SECONDS, call_founders
+
+
+@pytest.mark.parametrize(
+    ("alive", "agreed", "is_called"),
+    [(False, True, True), (True, False, True), (True, True, False)],
+    ids=["failed", "back with an empty disk", "in the cluster"],
+)
+async def test_a_sole_founder_is_called_until_it_takes_part_in_raft(
+    autojump_clock, alive, agreed, is_called
+):
+    """A wiped server refutes its failure when one datagram arrives, which names no other member."""
+    calls = []
+
+    async def rejoin(members):
+        calls.append(members)
+
+    metadata = SimpleNamespace(expect=1, agreed=agreed)
+    founder = SimpleNamespace(address=("a", 1), alive=alive, metadata=metadata)
+    gossip: Any = SimpleNamespace(name="b", rejoin=rejoin)
+    agents: Any = SimpleNamespace(
+        known={"a": founder}, me=SimpleNamespace(alive=True), wait_change=trio.sleep_forever
+    )
+    with trio.move_on_after(1.5 * CALL_SECONDS):
+        await call_founders(gossip, agents)
+
+    assert ([{"a": ("a", 1)}] * 2 if is_called else []) == calls
