@@ -23,7 +23,7 @@ import trio
 import catalog
 from benchmarks.registry import COLUMNS, Rows, row
 from benchmarks.show import Progress, finish, parser_for
-from catalog.config.agent import parse_address
+from catalog.config.addresses import parse_address
 from catalog.features.queries import Failover, PreparedQuery, QueryService, SetQuery
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters

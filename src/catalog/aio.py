@@ -211,27 +211,25 @@ class Catalog(Registry[api.Catalog]):
 class Agent(Catalog):
     """An agent in this process; see `catalog.Agent`. Made by `open_catalog`."""
 
-    def __init__(self, callers: AsyncioCallers, inner: agent.Agent) -> None:
-        super().__init__(callers, inner)
-        self._agent = inner
+    inner: agent.Agent
 
     @property
     def name(self) -> str:
         """See `catalog.Agent.name`."""
-        return self._agent.name
+        return self.inner.name
 
     @property
     def address(self) -> str:
         """See `catalog.Agent.address`."""
-        return self._agent.address
+        return self.inner.address
 
     async def wait_leader(self) -> str:
         """See `catalog.Agent.wait_leader`."""
-        return await self.callers.run(self._agent.wait_leader)
+        return await self.callers.run(self.inner.wait_leader)
 
     async def leave(self) -> None:
         """See `catalog.Agent.leave`."""
-        await self.callers.run(self._agent.leave)
+        await self.callers.run(self.inner.leave)
 
 
 connect_node = opener(remote.connect_node, Registry, ended)

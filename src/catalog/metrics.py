@@ -18,7 +18,7 @@ from prometheus_client.metrics_core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 import quorum
-from catalog.statistics import NodeStatistics
+from catalog.statistics import Gauge, NodeStatistics
 from quorum.metrics import ServerCollector
 from quorumkit.metrics import collected
 from rumor.metrics import families
@@ -73,23 +73,20 @@ def exposition(agent: Monitored) -> str:
 
 
 def _of_agent(name: str, statistics: NodeStatistics) -> Iterator[Metric]:
+    gauges = [
+        *statistics.gauges,
+        Gauge(
+            "connections", "Connections of agents and users to this one.", statistics.connections
+        ),
+        Gauge("waiting_requests", "Requests that wait for a change.", statistics.waiting),
+    ]
+    if statistics.replica_age is not None:
+        what = "Seconds since this replica was known to have everything."
+        gauges.append(Gauge("replica_age_seconds", what, statistics.replica_age))
     by_name: dict[str, GaugeMetricFamily] = {}
-    for one in statistics.gauges:
+    for one in gauges:
         family = GaugeMetricFamily(
             f"catalog_{one.name}", one.description, labels=(*LABELS, *one.labels)
         )
         by_name.setdefault(one.name, family).add_metric((name, *one.labels.values()), one.value)
     yield from by_name.values()
-    yield _gauge(
-        "connections", "Connections of agents and users to this one.", name, statistics.connections
-    )
-    yield _gauge("waiting_requests", "Requests that wait for a change.", name, statistics.waiting)
-    if statistics.replica_age is not None:
-        what = "Seconds since this replica was known to have everything."
-        yield _gauge("replica_age_seconds", what, name, statistics.replica_age)
-
-
-def _gauge(metric: str, what: str, agent: str, value: float) -> Metric:
-    gauge = GaugeMetricFamily(f"catalog_{metric}", what, labels=LABELS)
-    gauge.add_metric((agent,), value)
-    return gauge

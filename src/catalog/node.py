@@ -22,7 +22,7 @@ from attrs import evolve
 
 import quorum
 from catalog.client import Registry
-from catalog.cluster.key_rotation import change_keys
+from catalog.cluster.keyring import change_keys
 from catalog.cluster.leader_hint import LeaderHint
 from catalog.cluster.membership import Membership
 from catalog.cluster.operator import Peers
@@ -37,7 +37,6 @@ from catalog.cluster.requests import (
     Metrics,
     Reload,
 )
-from catalog.config.agent import format_address
 from catalog.config.tls import Trust
 from catalog.errors import ConfigError, Unavailable
 from catalog.feature import (
@@ -51,7 +50,7 @@ from catalog.feature import (
 )
 from catalog.rpc.codec import unpacked
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import Forwarder, NoRoute, Route, ServerRoute, shuffled
+from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answered_by, answers, handlers_of
 from catalog.server import SERVER_REQUESTS, MakeStore, RunningServer, ServerTask
@@ -59,6 +58,7 @@ from catalog.statistics import NodeStatistics
 from catalog.unchecked import evolve_unchecked
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
+from quorumkit.addresses import format_address
 
 P = TypeVar("P", bound=Part)
 T = TypeVar("T")
@@ -139,14 +139,7 @@ class RunningNode(Registry):
         if self.config.serverless:
             return NoRoute()
         if self.config.server:
-            return ServerRoute(
-                connections,
-                lambda: agents.servers,
-                local=lambda: self._server_task.state,
-                bootstrapped=lambda: agents.bootstrapped,
-                hold=self.config.hold,
-                random=self.random,
-            )
+            return self._membership.route(lambda: self._server_task.state, self.random)
         return Forwarder(
             connections,
             lambda: shuffled(agents.servers.values(), self.random),

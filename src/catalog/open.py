@@ -13,11 +13,12 @@ import rumor
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.sockets import open_network
 from catalog.compose import compose
-from catalog.config.agent import AgentConfig, format_address
+from catalog.config.agent import AgentConfig
 from catalog.config.node_id import with_node_id
 from catalog.config.open_ports import agent_warnings
 from catalog.feature import Feature
 from catalog.node import Reloader, RunningNode
+from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 

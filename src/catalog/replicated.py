@@ -8,7 +8,7 @@ gossip, Raft, the clients of `quorum.connect`, and the requests of operators.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from random import Random
 from typing import Any, Final, TypeVar
@@ -19,7 +19,7 @@ import quorum
 import rumor
 from catalog.cluster.autopilot_task import Autopilot
 from catalog.cluster.data_directory import open_data_directory
-from catalog.cluster.key_rotation import change_keys
+from catalog.cluster.keyring import change_keys
 from catalog.cluster.membership import Membership, open_membership
 from catalog.cluster.requests import AgentInfo, ChangeKeyring, Info, KeysReport
 from catalog.cluster.sockets import open_network
@@ -27,7 +27,6 @@ from catalog.config.agent import AgentConfig
 from catalog.config.open_ports import agent_warnings
 from catalog.errors import ConfigError
 from catalog.rpc.dispatch import Dispatcher
-from catalog.rpc.forward import ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
 from quorumkit.nursery import background_tasks
@@ -78,7 +77,7 @@ async def open_replica(
         await membership.join(discover)
         requests = Requests(membership)
         nursery.start_soon(requests.serve, network, random)
-        raft = await membership.bootstrap(requests.report_waiting)
+        raft = await membership.bootstrap(requests.enter)
         async with (
             quorum.open_replica(
                 config.name,
@@ -98,7 +97,7 @@ async def open_replica(
                 required=lambda: FEATURES,
             )
             tasks.start_soon(autopilot.run)
-            requests.report_running(Running(replica.server, autopilot, handlers_of(autopilot)))
+            requests.enter(Running(replica.server, handlers_of(autopilot), autopilot.outage))
             yield replica
 
 
@@ -119,12 +118,8 @@ class Running:
     """The Raft server and its autopilot; see `catalog.rpc.forward.LocalServer`."""
 
     server: quorum.Server
-    _autopilot: Autopilot
     handlers: Handlers
-
-    def outage(self) -> str:
-        """Describe why there is no leader."""
-        return self._autopilot.outage()
+    outage: Callable[[], str]
 
 
 @define(eq=False)
@@ -134,25 +129,14 @@ class Requests:
     _membership: Membership
     _state: Running | str = "the servers have not found each other yet"
 
-    def report_waiting(self, reason: str) -> None:
-        """Note why the server does not take part in Raft yet."""
-        self._state = reason
-
-    def report_running(self, running: Running) -> None:
-        """Note that the server takes part in Raft."""
-        self._state = running
+    def enter(self, state: Running | str) -> None:
+        """Note that the server takes part in Raft, or the reason why it does not yet."""
+        self._state = state
 
     async def serve(self, network: Network, random: Random) -> None:
         """Answer requests until cancelled."""
-        config, agents = self._membership.config, self._membership.agents
-        servers = ServerRoute(
-            network.connections,
-            lambda: agents.servers,
-            local=lambda: self._state,
-            bootstrapped=lambda: agents.bootstrapped,
-            hold=config.hold,
-            random=random,
-        )
+        config = self._membership.config
+        servers = self._membership.route(lambda: self._state, random)
         handlers = handlers_of(self._membership, self)
         dispatcher = Dispatcher(config.datacenter, handlers, servers=servers, wan=NoDatacenters())
         await network.serve(dispatcher.answer, [*handlers, *answered_by(Autopilot)])

@@ -21,8 +21,6 @@ from quorumkit.bridge.from_threads import ThreadCallers, open_facade
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Ended
 
-__all__ = ["ClientFacade", "ServerFacade", "SessionFacade", "make_error"]
-
 
 class ServerFacade(Facade[C, Server]):
     """The properties of `quorum.Server`."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-__all__ = ["Address", "format_address", "parse_address"]
-
 Address: TypeAlias = tuple[str, int]
 """A host and a port."""
 

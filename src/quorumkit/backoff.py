@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from random import Random
 
-__all__ = ["pauses"]
-
 
 def pauses(first: float, longest: float, random: Random) -> Iterator[float]:
     """Yield the seconds to wait before each further attempt, without end.

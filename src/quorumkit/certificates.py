@@ -12,8 +12,6 @@ from typing import Any, TypeAlias
 
 import trio
 
-__all__ = ["Certificates", "certificate_names", "shake_hands"]
-
 FilePath: TypeAlias = str | PathLike[str]
 
 HANDSHAKE_ROUNDS = 2

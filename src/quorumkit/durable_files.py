@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-__all__ = ["write_durably"]
-
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Replace a file such that after a power cut it is the old one or the new one.

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import overload
 
-__all__ = ["first_error"]
-
 
 @overload
 def first_error(error: Exception) -> Exception: ...

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import logging
 
-__all__ = ["log_event"]
-
 
 def log_event(logger: logging.Logger, level: int, event: str, text: str, **fields: object) -> None:
     """Log a text with `%(name)s` for its fields.

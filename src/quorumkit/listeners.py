@@ -9,8 +9,6 @@ import trio
 
 from quorumkit.addresses import Address
 
-__all__ = ["ANY_IPV6", "BACKLOG", "open_tcp_listeners", "plain_host"]
-
 ANY_IPV6: Final = "::"
 """All addresses of the machine, IPv6 and IPv4."""
 BACKLOG: Final = 0xFFFF

@@ -11,8 +11,6 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-__all__ = ["collected"]
-
 
 class MergedCollector(Collector):
     """Merges metrics of the same name: the text format allows one HELP line for each name."""

@@ -9,8 +9,6 @@ import trio
 
 from quorumkit.errors import first_error
 
-__all__ = ["background_task", "background_tasks", "shielded_tasks"]
-
 
 @asynccontextmanager
 async def background_tasks() -> AsyncIterator[trio.Nursery]:

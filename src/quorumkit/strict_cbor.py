@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final, NoReturn
 
-__all__ = ["STRICT"]
-
 
 class NoTags(dict[int, Any]):
     """A table of decoders that refuses all tags, including those that cbor2 learns later."""

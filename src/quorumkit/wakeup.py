@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import trio
 
-__all__ = ["Wakeup"]
-
 
 class Wakeup:
     """Wakes one task. It has no memory: the task must check its condition before it waits."""

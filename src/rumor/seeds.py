@@ -25,8 +25,6 @@ from quorumkit.listeners import plain_host
 from rumor.core.messages import Address
 from rumor.errors import ConfigError
 
-__all__ = ["Discovery", "ResolveError", "Seed", "check_seed", "resolve", "seed_text"]
-
 Discovery: TypeAlias = Callable[[], Awaitable[Iterable["Address | str"]]]
 """An async function that returns seeds, for example from the API of a cloud."""
 

@@ -31,9 +31,6 @@ from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from quorum.core.messages import Members
 
-VOTERS_MAX = SERVERS_MAX
-"""More voters make each write slower, without any useful gain in safety."""
-
 
 class GossipStatus(Enum):
     """The state of a server in gossip."""
@@ -177,7 +174,7 @@ def _remove_learners(
 def _promote(
     members: Members, states: Mapping[str, ServerState], config: AutopilotConfig
 ) -> tuple[Members, str] | None:
-    if len(members.voters) >= VOTERS_MAX:
+    if len(members.voters) >= SERVERS_MAX:
         return None
     for name in members.learners:
         one = states[name]

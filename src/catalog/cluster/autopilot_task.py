@@ -16,7 +16,6 @@ from attrs import Factory, define
 
 import quorum
 from catalog.cluster.autopilot import (
-    VOTERS_MAX,
     GossipStatus,
     HealthTracker,
     ServerState,
@@ -41,12 +40,13 @@ from catalog.cluster.operator import (
     TransferLeadership,
 )
 from catalog.cluster.requests import MemberHealth
-from catalog.config.agent import format_address
+from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.rpc.request import Consistency, answers
 from quorum import Members
 from quorum.core.readiness import describe_loss
+from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 
@@ -264,7 +264,7 @@ class Autopilot:
             healthy=not conflicting
             and all(one.healthy for one in servers if one.name in members.everyone),
             failure_tolerance=sum(one.healthy for one in voters) - majority,
-            tolerance_expected=(min(wanted, VOTERS_MAX) - 1) // 2,
+            tolerance_expected=(min(wanted, SERVERS_MAX) - 1) // 2,
             servers=tuple(servers),
             conflicting=conflicting,
         )

@@ -21,11 +21,12 @@ from catalog.cluster.bootstrap import BootstrapState, Pending, advance
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.operator import AddServer, Peers
-from catalog.config.agent import AgentConfig, format_address
+from catalog.config.agent import AgentConfig
 from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.rpc.connections import Connections
 from catalog.rpc.network import Network
 from quorum.net.link import Link
+from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 

@@ -1,4 +1,4 @@
-"""Gossip keys on disk: keys that were changed while the agent ran are used after a restart.
+"""Gossip keys: one request changes those of all agents, which keep them for a restart.
 
     data_dir/keyring.json       {"encrypt": fingerprint of the setting, "keys": [base64, ...]}
     data_dir/keyring-wan.json   the same for gossip between data centres
@@ -21,15 +21,22 @@ from attrs import field, frozen
 from attrs.validators import min_len
 
 import rumor
+from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport, refuse_lockout
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
-from catalog.errors import StartError
+from catalog.errors import StartError, Unavailable
 from rumor.keyring import KEYS_MAX
 
 log = logging.getLogger("catalog")
 
 FILE: Final = "keyring.json"
 FILE_WAN: Final = "keyring-wan.json"
+CHANGES: Final = {
+    KeyAction.INSTALL: rumor.ClusterKeys.install,
+    KeyAction.USE: rumor.ClusterKeys.use,
+    KeyAction.REMOVE: rumor.ClusterKeys.remove,
+    KeyAction.ROTATE: rumor.ClusterKeys.rotate,
+}
 
 
 @frozen
@@ -128,3 +135,28 @@ def load_keyring(config: AgentConfig, *, wan: bool = False) -> rumor.Keyring | N
 def _upgrade(content: Any) -> Any:
     """Convert the file of version 0.1.0, which had only the keys."""
     return {"encrypt": "", "keys": content} if isinstance(content, list) else content
+
+
+async def change_keys(gossip: rumor.Agent, request: ChangeKeyring) -> KeysReport:
+    """List or change the keys of a gossip pool.
+
+    Raises:
+        ValueError: gossip is not encrypted, or the key is invalid; nothing was changed.
+        Unavailable: some agents are out of reach; the request can be repeated.
+
+    """
+    failed = (name for name, one in gossip.members.items() if one.health is rumor.Health.DEAD)
+    if request.may_lock_out:
+        refuse_lockout(failed)
+    try:
+        if request.action is KeyAction.LIST:
+            report = await gossip.keys.list()
+        else:
+            report = await CHANGES[request.action](gossip.keys, request.key)
+    except rumor.KeysIncomplete as error:
+        raise Unavailable(str(error)) from error
+    except rumor.ConfigError as error:
+        raise ValueError(str(error)) from error
+    return KeysReport(
+        len(report.held), dict(report.keys), dict(report.primary), tuple(report.silent)
+    )

@@ -15,8 +15,8 @@ import trio
 import rumor
 from catalog.cluster.metadata import MEMBER_HEALTH, AgentMetadata, KnownAgent
 from catalog.cluster.raft_cluster import RaftCluster
-from catalog.config.agent import Address
 from catalog.errors import ProtocolError
+from quorumkit.addresses import Address
 
 log = logging.getLogger("catalog")
 

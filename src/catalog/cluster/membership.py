@@ -40,10 +40,12 @@ from catalog.cluster.raft_cluster import RaftCluster
 from catalog.cluster.remembered import RememberedMembers
 from catalog.cluster.requests import AgentInfo, ForceLeave, JoinGossip, Member, Members, Role
 from catalog.cluster.unique_name import UniqueName
-from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig, format_address
+from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import Unavailable
+from catalog.rpc.forward import LocalServer, ServerRoute
 from catalog.rpc.network import Network
 from catalog.rpc.request import answers
+from quorumkit.addresses import format_address
 from quorumkit.nursery import background_tasks
 
 REMOVAL_SECONDS_MAX: Final = 5.0
@@ -114,6 +116,17 @@ class Membership:
         if voter:
             with trio.move_on_after(REMOVAL_SECONDS_MAX):
                 await wait_removed(self.config.name, self.agents, self._network.connections)
+
+    def route(self, local: Callable[[], LocalServer | str], random: Random) -> ServerRoute:
+        """Return the route of this server; `local` returns it, or else what it waits for."""
+        return ServerRoute(
+            self._network.connections,
+            lambda: self.agents.servers,
+            local=local,
+            bootstrapped=lambda: self.agents.bootstrapped,
+            hold=self.config.hold,
+            random=random,
+        )
 
     def describe(self, server: quorum.Server | None) -> AgentInfo:
         """Return a summary of this agent, and of its Raft server if one runs."""

@@ -15,8 +15,8 @@ from attrs import field, frozen
 
 import rumor.core.messages
 from catalog.cluster.requests import Member, MemberHealth, Role
-from catalog.config.agent import Address, format_address
 from catalog.errors import ProtocolError
+from quorumkit.addresses import Address, format_address
 
 USER_PREFIX = "+"
 """The prefix of the keys of the user's metadata, which distinguishes them from the others."""

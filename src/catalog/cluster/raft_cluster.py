@@ -17,9 +17,10 @@ import trio
 
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth
-from catalog.config.agent import AgentConfig, format_address
+from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
+from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 

@@ -13,9 +13,11 @@ from attrs import frozen
 import rumor
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.requests import MemberHealth
-from catalog.config.agent import AgentConfig, format_address, parse_address
+from catalog.config.addresses import parse_address
+from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
+from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Final
 
 import trio
-from attrs import Factory, define, field
+from attrs import define, field
 
 from catalog.errors import Busy
 from catalog.rpc.errors import OtherServer
@@ -32,32 +32,28 @@ class Download:
 
 
 @define
-class SnapshotDownloads:
-    """The snapshots by token."""
+class Snapshots:
+    """Answers the requests about snapshots."""
 
-    _server: str
-    """The name of this server."""
-    _held: dict[str, Download] = field(factory=dict)
+    _replica: Replica
+    _downloads: dict[str, Download] = field(factory=dict)
+    """The snapshots that are kept, by token."""
 
-    def check_room(self) -> None:
-        """Raise `Busy` unless there is room for one more."""
-        now = trio.current_time()
-        self._held = {
-            token: one for token, one in self._held.items() if now - one.read < KEPT_SECONDS
-        }
-        if len(self._held) >= SNAPSHOTS_MAX:
-            raise Busy(
-                f"{SNAPSHOTS_MAX} snapshots are being fetched from this server: wait a minute"
-            )
+    @answers(OpenSnapshot)
+    async def open(self, _request: OpenSnapshot) -> SnapshotMark:
+        """Take a snapshot that contains every write acknowledged before, and keep it."""
+        self._check_room()
+        await self._replica.barrier()
+        store = self._replica.store
+        applied, chunks = store.applied, store.snapshot()
+        data = await trio.to_thread.run_sync(b"".join, chunks)
+        self._check_room()  # others may have been taken meanwhile
+        token = f"{self._replica.server.id}/{secrets.token_hex(8)}"
+        self._downloads[token] = Download(data)
+        return SnapshotMark(token, applied, len(data), sha256(data).digest())
 
-    def put(self, data: bytes, index: int) -> SnapshotMark:
-        """Keep a snapshot for download."""
-        self.check_room()
-        token = f"{self._server}/{secrets.token_hex(8)}"
-        self._held[token] = Download(data)
-        return SnapshotMark(token, index, len(data), sha256(data).digest())
-
-    def read(self, token: str, offset: int) -> bytes:
+    @answers(ReadSnapshot)
+    async def read(self, request: ReadSnapshot) -> bytes:
         """Return a chunk, and forget the snapshot after the last one.
 
         Raises:
@@ -65,46 +61,33 @@ class SnapshotDownloads:
             ValueError: this server does not keep it any more, or the offset is beyond its end.
 
         """
+        token, offset = request.token, request.offset
         server = token.rpartition("/")[0]
-        if server != self._server:
+        if server != self._replica.server.id:
             raise OtherServer(server)
-        held = self._held.get(token)
+        held = self._downloads.get(token)
         if held is None or not 0 <= offset <= len(held.data):
             raise ValueError(
                 "this server does not hold that snapshot, or it ends before the offset: begin again"
             )
         held.read = trio.current_time()
         if offset + SNAPSHOT_CHUNK_BYTES >= len(held.data):
-            del self._held[token]
+            del self._downloads[token]
         return held.data[offset : offset + SNAPSHOT_CHUNK_BYTES]
-
-
-@define
-class Snapshots:
-    """Answers the requests about snapshots."""
-
-    _replica: Replica
-    _downloads: SnapshotDownloads = field(
-        default=Factory(lambda self: SnapshotDownloads(self._replica.server.id), takes_self=True)
-    )
-
-    @answers(OpenSnapshot)
-    async def open(self, _request: OpenSnapshot) -> SnapshotMark:
-        """Take a snapshot that contains every write acknowledged before."""
-        self._downloads.check_room()
-        await self._replica.barrier()
-        store = self._replica.store
-        applied, chunks = store.applied, store.snapshot()
-        data = await trio.to_thread.run_sync(b"".join, chunks)
-        return self._downloads.put(data, applied)
-
-    @answers(ReadSnapshot)
-    async def read(self, request: ReadSnapshot) -> bytes:
-        """Return a chunk of a snapshot."""
-        return self._downloads.read(request.token, request.offset)
 
     @answers(RestoreChunk)
     async def restore(self, request: RestoreChunk) -> Applied:
         """Append a chunk to the log."""
         chunk = AppendChunk.of(request.id, request.number, request.data, request.sha256)
         return await self._replica.propose(chunk)
+
+    def _check_room(self) -> None:
+        """Raise `Busy` unless there is room for one more snapshot."""
+        now = trio.current_time()
+        self._downloads = {
+            token: one for token, one in self._downloads.items() if now - one.read < KEPT_SECONDS
+        }
+        if len(self._downloads) >= SNAPSHOTS_MAX:
+            raise Busy(
+                f"{SNAPSHOTS_MAX} snapshots are being fetched from this server: wait a minute"
+            )

@@ -14,7 +14,8 @@ import rumor
 from catalog.cluster.bootstrap_task import CALL_SECONDS
 from catalog.cluster.raft_tls import ServersOnly
 from catalog.cluster.wan_names import certified, wan_name
-from catalog.config.agent import Address, AgentConfig, parse_address
+from catalog.config.addresses import parse_address
+from catalog.config.agent import AgentConfig
 from catalog.config.tls import AGENT_ROLES, Trust, role_name, server_role
 from catalog.errors import ProtocolError, StartError
 from catalog.limits import WILDCARDS
@@ -25,6 +26,7 @@ from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch, Serving
 from quorum.net.client_port import PREFIX as CLIENT_PREFIX
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
+from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 

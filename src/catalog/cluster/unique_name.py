@@ -15,9 +15,9 @@ from attrs import field, frozen
 
 import rumor
 from catalog.cluster.requests import Info
-from catalog.config.agent import Address, format_address
 from catalog.errors import AgentFailed, CatalogError, ProtocolError, StartError
 from catalog.rpc.connections import Connections
+from quorumkit.addresses import Address, format_address
 
 ANSWER_SECONDS: Final = 3.0
 """The timeout for the other agent's answer."""

@@ -19,26 +19,15 @@ from attrs.validators import instance_of, optional
 
 import quorum.config
 import rumor.config
-from catalog.config import PORT, PORT_WAN, SERVERS_MAX
+from catalog.config import PORT, SERVERS_MAX
 from catalog.config.access import AccessConfig, optional_path
 from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.config.tls import Trust, role_name
 from catalog.errors import ConfigError
 from catalog.limits import WILDCARDS, check_meta, check_name, frozen_mapping
-from quorumkit.addresses import Address, format_address, is_srv_name
+from quorumkit.addresses import is_srv_name
 from rumor.keyring import KEY_BYTES
-
-__all__ = [
-    "PORT",
-    "PORT_WAN",
-    "RAFT",
-    "Address",
-    "AgentConfig",
-    "format_address",
-    "is_loopback",
-    "parse_address",
-]
 
 GOSSIP_SERVICES_BYTES_MAX = 1024 * 1024
 """Half of what gossip carries for one member; the rest is for the results of checks."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from catalog.config import UNIX
-from catalog.config.agent import AgentConfig, is_loopback, parse_address
+from catalog.config.addresses import parse_address
+from catalog.config.agent import AgentConfig, is_loopback
 
 
 def agent_warnings(config: AgentConfig) -> Iterator[str]:

@@ -78,14 +78,14 @@ def unstructure(value: object, kind: Any = None) -> Any:
     """Return a value as the types of CBOR; see `dumps`."""
     if isinstance(kind, Format):
         return kind.unstructure(value)
-    return _trusting().unstructure(value, unstructure_as=kind)
+    return _converter(validate=False).unstructure(value, unstructure_as=kind)
 
 
 def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
     """Return the value for the result of `unstructure`; see `loads`."""
     if isinstance(kind, Format):
         return kind.structure(plain, validate=validate)
-    return (_validating() if validate else _trusting()).structure(plain, kind)
+    return _converter(validate=validate).structure(plain, kind)
 
 
 def tag_of(kind: Any) -> str:
@@ -101,7 +101,7 @@ def _tag_of(kind: Any) -> str:
 
 def tagged(value: object) -> Any:
     """Return the fields of a value, with its tag as "type", or as "@type" if that is taken."""
-    plain = _inline().unstructure(value)
+    plain = _converter(validate=False, embedding=False).unstructure(value)
     plain["@type" if "type" in plain else "type"] = tag_of(value.__class__)
     return plain
 
@@ -428,6 +428,7 @@ def _is_plain_class(kind: Any) -> bool:
     return isinstance(kind, type) and get_origin(kind) is None and has(kind)
 
 
+@cache
 def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
     # Detailed validation doubles the cost of each entry, and its details are not shown.
     converter = make_converter(
@@ -457,18 +458,3 @@ def _converter(*, validate: bool, embedding: bool = True) -> Cbor2Converter:
         converter.register_structure_hook_factory(_is_encoded_once, _decode_once)
         converter.register_unstructure_hook_factory(_is_encoded_once, _encode_once)
     return converter
-
-
-@cache
-def _inline() -> Cbor2Converter:
-    return _converter(validate=False, embedding=False)
-
-
-@cache
-def _trusting() -> Cbor2Converter:
-    return _converter(validate=False)
-
-
-@cache
-def _validating() -> Cbor2Converter:
-    return _converter(validate=True)

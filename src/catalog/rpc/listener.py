@@ -16,8 +16,8 @@ from typing import Final
 
 import trio
 
-from catalog.config.agent import Address, format_address
 from catalog.errors import StartError
+from quorumkit.addresses import Address, format_address
 from quorumkit.listeners import open_tcp_listeners
 
 log = logging.getLogger("catalog")

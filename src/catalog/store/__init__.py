@@ -11,7 +11,7 @@
     store           `Store`, which applies log entries and runs queries
     versions        the versions of features, for rolling upgrades
     watchers        notifications for readers that wait
-    snapshot        the format of snapshots; `restore` and `snapshot_downloads` serve operators
+    snapshot        the format of snapshots; `restore` and `snapshot_requests` serve operators
     replica         a server's store together with its Raft server
 
 Replicas that applied the same entries have equal snapshots, byte for byte. So no command uses a

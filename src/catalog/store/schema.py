@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import cache
 from inspect import iscoroutinefunction
-from typing import Any, Final, Protocol, get_args, get_origin
+from typing import TYPE_CHECKING, Any, Final, get_args, get_origin
 
 import attrs
 
@@ -19,44 +19,19 @@ from catalog.store.transactions import parts_of
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
 
+if TYPE_CHECKING:
+    from catalog.feature import Feature
+
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""
-
-
-class StoredFeature(Protocol):
-    """The part of a `Feature` that concerns the store."""
-
-    @property
-    def name(self) -> str:
-        """Identifies the feature among servers."""
-
-    @property
-    def version(self) -> int:
-        """The highest version that the feature's code supports."""
-
-    @property
-    def tables(self) -> Sequence[BaseTable[Any, Any]]:
-        """Its tables."""
-
-    @property
-    def commands(self) -> Sequence[type[Command[Any]]]:
-        """Its commands."""
-
-    @property
-    def queries(self) -> Sequence[type[Any]]:
-        """Its queries."""
-
-
-def supported_versions(features: Iterable[StoredFeature]) -> dict[str, int]:
-    """Return the versions of the features that have replicated state, by name."""
-    return {one.name: one.version for one in features if one.tables or one.commands}
 
 
 class Schema:
     """Everything that a store knows; raises `ConfigError` if two declarations conflict."""
 
-    def __init__(self, features: Sequence[StoredFeature]) -> None:
-        self.supported = supported_versions(features)
+    def __init__(self, features: Sequence[Feature]) -> None:
+        self.supported = {one.name: one.version for one in features if one.tables or one.commands}
+        """The versions of the features that have replicated state, by name."""
         self.tables: dict[str, BaseTable[Any, Any]] = {PENDING_RESTORE.name: PENDING_RESTORE}
         self.commands: dict[str, type[Command[Any]]] = {
             tag_of(kind): kind for kind in (RaiseVersions, AppendChunk)

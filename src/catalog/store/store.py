@@ -26,7 +26,7 @@ from catalog.rpc.needs import UNRESTRICTED
 from catalog.store.command import Applied, Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
 from catalog.store.query import Query
-from catalog.store.schema import Schema, StoredFeature, check_result
+from catalog.store.schema import Schema, check_result
 from catalog.store.snapshot import HEADER, Image, Summary, image_reader, snapshot_chunks
 from catalog.store.transactions import Compound, parts_of
 from catalog.store.versions import describe, higher, since_of_fields
@@ -35,6 +35,7 @@ from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 
 if TYPE_CHECKING:
+    from catalog.feature import Feature
     from quorum.core.messages import Entries
 
 log = logging.getLogger("catalog")
@@ -67,7 +68,7 @@ class Store:
     digest_format = HEADER
     """Servers compare their states also during a rolling upgrade, unless this has changed."""
 
-    def __init__(self, features: Sequence[StoredFeature]) -> None:
+    def __init__(self, features: Sequence[Feature]) -> None:
         self.schema = Schema(features)
         self.tables = self.schema.tables
         """The declarations of the tables, by name."""
@@ -343,13 +344,11 @@ class Store:
 
         Only references are collected now; the values that they refer to never change.
         """
-        summary = Summary(self.applied, self.clock, self.recorded_versions)
-        return snapshot_chunks(summary, self._contents.values())
+        return snapshot_chunks(self._summary(), self._contents.values())
 
     def state_digest(self) -> bytes | Iterator[bytes]:
         """See `quorum.Comparable`. A large state is encoded in a thread, like a snapshot."""
-        summary = Summary(self.applied, self.clock, self.recorded_versions)
-        chunks = snapshot_chunks(summary, self._contents.values(), compared=True)
+        chunks = snapshot_chunks(self._summary(), self._contents.values(), compared=True)
         begun = bytearray()
         for chunk in chunks:
             begun += chunk
@@ -386,17 +385,19 @@ class Store:
                 contents[table] = content.rebase(contents[table], shift_ms)
                 contents[table].index = self.applied
         self._undo_log.clear()
-        self._install(Image(Summary(self.applied, self.clock, self.recorded_versions), contents))
+        self._install(Image(self._summary(), contents))
 
     def after_recovery(self, index: int, stamp: int) -> None:
         """See `quorum.NoticesRecovery`. All rows count as changed, so subscribers start again."""
         self.applied, self.clock = index, max(self.clock, stamp)
-        summary = Summary(self.applied, self.clock, self.recorded_versions)
         self._writable = True
         try:
-            self.replace_all(Image(summary, self._contents))
+            self.replace_all(Image(self._summary(), self._contents))
         finally:
             self._writable = False
+
+    def _summary(self) -> Summary:
+        return Summary(self.applied, self.clock, self.recorded_versions)
 
     def _install(self, image: Image) -> None:
         self.applied, self.clock = image.summary.applied, image.summary.clock

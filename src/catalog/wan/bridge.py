@@ -14,9 +14,10 @@ from attrs import frozen
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.requests import MemberHealth
 from catalog.cluster.wan_names import wan_name
-from catalog.config.agent import Address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
 from catalog.wan.view import WanMember
+from quorumkit.addresses import Address
 
 
 @frozen

@@ -17,7 +17,6 @@ from attrs import Factory, define, frozen
 
 from catalog.cluster.metadata import KnownAgent
 from catalog.cluster.wan_names import wan_name
-from catalog.config.agent import Address
 from catalog.errors import Indeterminate, NoPath, NoServers, Unavailable
 from catalog.rpc.connections import Connections
 from catalog.rpc.forward import Forwarder, shuffled
@@ -25,6 +24,7 @@ from catalog.rpc.request import Request, answers
 from catalog.wan.pool import Pool
 from catalog.wan.requests import Datacenter, Datacenters
 from catalog.wan.view import WanMember, WanView
+from quorumkit.addresses import Address
 
 LOOK_SECONDS: Final = 0.5
 """The longest age of the view of the other data centres by which a request is sent."""

@@ -13,8 +13,8 @@ from attrs import frozen
 
 import rumor.core.messages
 from catalog.cluster.requests import Member, MemberHealth, Role
-from catalog.config.agent import Address, format_address
 from catalog.wan.requests import Datacenter, WanServer
+from quorumkit.addresses import Address, format_address
 
 
 @frozen

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-__all__ = ["value"]
-
 if TYPE_CHECKING:
     from attrs import frozen as value
 else:

@@ -15,8 +15,6 @@ from quorum.net.framing import frame
 from quorum.net.wire import encode
 from quorumkit.addresses import Address
 
-__all__ = ["Peer", "frames_by_peer"]
-
 WAITING_BYTES_MAX = 1 << 20
 """Bytes kept for a peer while there is no connection. The oldest frames are dropped; the newest one
 is kept whatever its size."""

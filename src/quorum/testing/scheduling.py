@@ -12,8 +12,6 @@ from typing import Any
 import trio
 from trio._core import _run
 
-__all__ = ["seeded", "without_threads"]
-
 
 @contextmanager
 def seeded(seed: int) -> Iterator[None]:

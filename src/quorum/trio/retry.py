@@ -25,8 +25,6 @@ from quorum.errors import (
     Unavailable,
 )
 
-__all__ = ["FinalError", "pauses", "retry", "within"]
-
 T = TypeVar("T")
 
 BACKOFF_MIN: Final = 0.01

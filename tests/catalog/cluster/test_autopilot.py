@@ -8,7 +8,6 @@ from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
 from catalog.cluster.autopilot import (
-    VOTERS_MAX,
     GossipStatus,
     HealthTracker,
     ServerState,
@@ -16,6 +15,7 @@ from catalog.cluster.autopilot import (
     decide,
     without,
 )
+from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from quorum import Members
 
@@ -115,7 +115,7 @@ def test_a_server_that_lacks_a_feature_is_neither_added_nor_promoted():
 def test_voters_are_bounded():
     """Further servers stay learners."""
     names = "abcdefghi"
-    assert VOTERS_MAX == len(names)
+    assert SERVERS_MAX == len(names)
     seen = {**dict.fromkeys(names, WELL), "z": WELL}
 
     assert decided(members(names, "z"), seen) is None

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from catalog import AgentConfig, open_catalog
-from catalog.config.agent import parse_address
+from catalog.config.addresses import parse_address
 from tests.catalog.conftest import PATIENCE
 from tests.rumor.trio.test_seeds import Names
 

@@ -9,8 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog.config.agent import AgentConfig, format_address, parse_address
+from catalog.config.addresses import parse_address
+from catalog.config.agent import AgentConfig
 from catalog.errors import ConfigError
+from quorumkit.addresses import format_address
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import rumor
 from catalog import AgentConfig, NoPath, NoServers, Service, Trust, connect
 from catalog.cluster.operator import Peers
 from catalog.cluster.raft_tls import ServersOnly
-from catalog.config.agent import parse_address
+from catalog.config.addresses import parse_address
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError, StartError
 from catalog.rpc.connections import open_connections

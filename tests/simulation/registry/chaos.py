@@ -32,12 +32,13 @@ from attrs import define, field
 import quorum
 import rumor
 from catalog import Subscription
-from catalog.config.agent import AgentConfig, format_address
+from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterCheck, DeregisterService
 from quorum.testing.simulation.linearizability import unexplained
+from quorumkit.addresses import format_address
 from tests.catalog.features.local.comparison import difference
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

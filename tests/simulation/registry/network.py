@@ -21,7 +21,6 @@ from typing import Any, Protocol
 import trio
 from attrs import define, field
 
-from catalog.config.agent import Address
 from catalog.rpc import connections
 from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
@@ -33,6 +32,7 @@ from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot
 from quorum.net.link import Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
+from quorumkit.addresses import Address
 from tests.simulation.registry.loops import Process
 
 __all__ = ["Connections", "Line", "Link", "Machine", "Network", "Way", "address_of", "id_of"]

@@ -7,7 +7,7 @@ from functools import partial
 
 import trio
 
-from catalog.config.agent import Address
+from quorumkit.addresses import Address
 from rumor.trio.memory import Datagrams
 from tests.simulation.registry.network import Machine, Network
 

@@ -24,7 +24,7 @@ from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
 from catalog.compose import compose
-from catalog.config.agent import Address, AgentConfig
+from catalog.config.agent import AgentConfig
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
 from catalog.rpc.request import Request
@@ -38,6 +38,7 @@ from quorum.core.messages import Entries, SnapshotMark
 from quorum.machine.state_machine import SnapshotData
 from quorum.net.link import Receiver
 from quorum.storage.memory_storage import MemoryStorage
+from quorumkit.addresses import Address
 from tests.catalog.stores import Registry
 from tests.simulation.registry.loops import Process
 from tests.simulation.registry.network import (

@@ -17,7 +17,8 @@ import quorum
 import rumor
 from catalog.config import JOIN_SECONDS, UNIX
 from catalog.config.access import AccessConfig
-from catalog.config.agent import RAFT, AgentConfig, parse_address
+from catalog.config.addresses import parse_address
+from catalog.config.agent import RAFT, AgentConfig
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import ConfigError
 from catalog.features.services.checks import Check, Status

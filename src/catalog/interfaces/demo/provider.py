@@ -19,9 +19,10 @@ from typing import Any
 import trio
 
 import catalog
-from catalog.config.agent import Address, format_address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.features.services.checks import HttpCheck
 from catalog.features.services.values import Service
+from quorumkit.addresses import Address, format_address
 
 BODY_BYTES_MAX = 4 << 20
 """Longer texts are refused with 413."""

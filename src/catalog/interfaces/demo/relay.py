@@ -16,8 +16,9 @@ from functools import partial
 import trio
 from attrs import define, field
 
-from catalog.config.agent import Address, format_address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.interfaces.demo.link import Link, Transit
+from quorumkit.addresses import Address, format_address
 from rumor.trio.ports import SocketPort, open_sockets
 
 DATAGRAMS_MAX = 10_000

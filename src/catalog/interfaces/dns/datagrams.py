@@ -14,7 +14,7 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
-from catalog.config.agent import Address
+from quorumkit.addresses import Address
 from quorumkit.listeners import ANY_IPV6
 
 ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 - compared with

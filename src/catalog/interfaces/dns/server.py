@@ -23,7 +23,7 @@ from dns.rdatatype import RdataType
 
 from catalog import CALLER_ADDRESS, Catalog
 from catalog.cluster.requests import Members, Role
-from catalog.config.agent import Address, format_address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.errors import CatalogError, NoServers, StartError
 from catalog.features.services.queries import GossipServices
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
@@ -49,6 +49,7 @@ from catalog.interfaces.dns.replies import (
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Zone
+from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host
 

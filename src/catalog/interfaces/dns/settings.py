@@ -10,7 +10,7 @@ from typing import Any
 
 from attrs import Attribute, field, frozen
 
-from catalog.config.agent import parse_address
+from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
 from catalog.limits import strings
 

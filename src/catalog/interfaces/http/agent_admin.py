@@ -21,7 +21,8 @@ from catalog.cluster.requests import (
     Reload,
     Role,
 )
-from catalog.config.agent import PORT, PORT_WAN, format_address, parse_address
+from catalog.config import PORT, PORT_WAN
+from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
 from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http.endpoint import Call
@@ -31,6 +32,7 @@ from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.status import leader_address
 from catalog.interfaces.http.to_json import CONSUL_VERSION
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from quorumkit.addresses import format_address
 
 STATUS: Final = {
     MemberHealth.ALIVE: 1,

@@ -28,11 +28,12 @@ from starlette.applications import Starlette
 
 from catalog import CALLER_ADDRESS
 from catalog.config import UNIX
-from catalog.config.agent import Address, format_address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.errors import StartError
 from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.interfaces.http.unix_socket import open_unix_listener
+from quorumkit.addresses import Address, format_address
 from quorumkit.certificates import Certificates
 from quorumkit.listeners import open_tcp_listeners, plain_host
 

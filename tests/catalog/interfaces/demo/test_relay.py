@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 
-from catalog.config.agent import Address, parse_address
+from catalog.config.addresses import parse_address
 from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.relay import Relay
+from quorumkit.addresses import Address
 from rumor.trio.ports import SocketPort, open_sockets
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs 127.0.2.1 on loopback")

@@ -22,9 +22,10 @@ from attrs import define, evolve
 
 import rumor
 from catalog.cluster.requests import JoinGossip
-from catalog.config.agent import AgentConfig, format_address
+from catalog.config.agent import AgentConfig
 from catalog.errors import CatalogError
 from catalog.wan.requests import JoinWan
+from quorumkit.addresses import format_address
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
