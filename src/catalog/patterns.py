@@ -3,6 +3,7 @@
 Users send patterns with events, prepared queries and filters, and servers and agents match them.
 Python's own engine backtracks: one short pattern can keep it busy for hours. RE2 needs time that is
 linear in the length of the text, whatever the pattern, and is also the syntax that Consul accepts.
+It is in the extra `quorumkit[patterns]`.
 """
 
 from __future__ import annotations
@@ -19,11 +20,16 @@ PROGRAM_BYTES_MAX: Final = 128 * 1024
 """Memory of one compiled pattern: it limits the time for compiling to a few milliseconds."""
 
 
+class PatternsUnavailable(ValueError):
+    """This process cannot match patterns, because RE2 is not installed."""
+
+
 class Pattern:
     """A compiled regular expression in RE2's syntax.
 
     Raises:
         ValueError: the text is not a valid pattern, or its program would be too large.
+        PatternsUnavailable: the extra is not installed.
 
     """
 
@@ -53,13 +59,19 @@ class Pattern:
 def check_pattern(self: object, attribute: Attribute[Any], value: str) -> None:
     """Refuse a field that is not a valid pattern."""
     check_text(self, attribute, value)
-    Pattern(value)
+    if value:
+        Pattern(value)
 
 
 @cache
 def _engine() -> tuple[Any, Any]:
     """Import RE2 with the first pattern: most programs that import `catalog` need none."""
-    import re2  # noqa: PLC0415
+    try:
+        import re2  # noqa: PLC0415
+    except ImportError as error:
+        raise PatternsUnavailable(
+            "regular expressions need the extra: pip install 'quorumkit[patterns]'"
+        ) from error
 
     options = re2.Options()
     options.max_mem = PROGRAM_BYTES_MAX

@@ -6,7 +6,6 @@ as a whole, which any thread may do.
 
 from __future__ import annotations
 
-import os
 from threading import Lock
 from typing import Final
 
@@ -20,6 +19,7 @@ from quorumkit.bridge.callers import C, Facade
 from quorumkit.bridge.from_threads import ThreadCallers, open_facade
 from quorumkit.bridge.opening import OPEN
 from quorumkit.bridge.portal import Ended
+from quorumkit.system import register_at_fork
 
 
 class ServerFacade(Facade[C, Server]):
@@ -118,7 +118,7 @@ class _Reconnections:
 
     def __init__(self) -> None:
         self._forget()
-        os.register_at_fork(after_in_child=self._forget)
+        register_at_fork(after_in_child=self._forget)
 
     def get(self, opening: object, inherited: Client) -> Facade[ThreadCallers, Client]:
         with self._lock:

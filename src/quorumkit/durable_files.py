@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from quorumkit.system import open_file, sync_directory, sync_file
+
 
 def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
     """Replace a file such that after a power cut it is the old one or the new one.
@@ -14,14 +16,10 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o644) -> None:
 
     """
     temporary = path.with_suffix(".tmp")
-    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
+    descriptor = open_file(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     temporary.replace(path)
-    descriptor = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    sync_directory(path.parent)

@@ -31,6 +31,7 @@ from zlib import crc32
 import cbor2
 from attrs import define, field
 
+from quorumkit.system import sync_directory, sync_file
 from rumor.core.messages import Address, Incarnation, Name
 from rumor.errors import ConfigError, ProtocolError
 from rumor.wire.codec import loads
@@ -186,21 +187,12 @@ class SnapshotFile:
         beside = self.path.with_name(self.path.name + ".new")
         with beside.open("wb", buffering=0) as file:
             _write_all(file.fileno(), data)
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         beside.replace(self.path)
-        self._sync_directory()
+        with suppress(OSError):  # some file systems cannot; a crash may bring back the old file
+            sync_directory(self.path.parent)
         self._size = self._compact_size = len(data)
         self._is_broken = False
-
-    def _sync_directory(self) -> None:
-        with suppress(
-            OSError
-        ):  # some file systems cannot; then a crash may bring back the old file
-            directory = os.open(self.path.parent, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

@@ -242,6 +242,7 @@ class Disk:
 
         monkeypatch.setattr(os, "write", do_write)
         monkeypatch.setattr(os, "fsync", do_sync)
+        monkeypatch.setattr(os, "fdatasync", do_sync, raising=False)
         monkeypatch.setattr(Path, "replace", do_replace)
 
     def is_time(self) -> bool:

@@ -20,6 +20,7 @@ from catalog.config import DEFAULT_AGENT
 from catalog.config.addresses import parse_address
 from quorumkit.backoff import pauses
 from quorumkit.errors import first_error
+from quorumkit.system import require_real_threads
 
 log = logging.getLogger("catalog")
 
@@ -97,6 +98,7 @@ class Background:
     """A daemon thread that runs one trio task."""
 
     def __init__(self, name: str, task: Callable[[], Awaitable[None]]) -> None:
+        require_real_threads()
         self._scope = trio.CancelScope()
         started: Future[trio.lowlevel.TrioToken] = Future()
 

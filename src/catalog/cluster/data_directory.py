@@ -17,7 +17,6 @@ The progress of the bootstrap is on the disk before others learn of it.
 
 from __future__ import annotations
 
-import fcntl
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -32,6 +31,7 @@ from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
 from quorum import Members, MemoryStorage, Storage
 from quorum.storage.journal_storage import JournalStorage
+from quorumkit.system import lock_file
 
 RECORD = "bootstrap.json"
 REMEDY = "nothing was touched: restore it, or start with an empty directory under a new name"
@@ -80,16 +80,14 @@ async def open_data_directory(config: AgentConfig) -> AsyncIterator[DataDirector
         return
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        lock = (directory / "lock").open("ab")
+        lock = lock_file(directory / "lock")
+    except BlockingIOError as error:
+        raise StartError(
+            f"data_dir {directory} is in use by another agent; stop it, or use another one"
+        ) from error
     except OSError as error:
         raise StartError(f"data_dir {directory} cannot be used: {error.strerror}") from error
     with lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            raise StartError(
-                f"data_dir {directory} is in use by another agent; stop it, or use another one"
-            ) from error
         state = _read(directory, config)
         fresh = state is None or not state.digest
         if fresh and not config.bootstrap_expect and not config.join:

@@ -14,6 +14,7 @@ import trio
 
 from catalog.errors import ProtocolError
 from catalog.rpc.frames import Frame, FrameReader, encode
+from quorumkit.system import direct_socket
 
 CHUNK_BYTES = 65_536
 """Size of a read, and of a write."""
@@ -54,7 +55,7 @@ class Channel:
 
     def __init__(self, stream: trio.abc.Stream, *, frame_bytes_max: int) -> None:
         self._stream = stream
-        self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
+        self._socket = direct_socket(stream)
         self._reader = FrameReader(frame_bytes_max=frame_bytes_max)
         self._waiting: list[bytes] = []
         self._waiting_bytes = 0

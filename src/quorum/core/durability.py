@@ -14,6 +14,7 @@ new entry at the same index.
 from __future__ import annotations
 
 from collections import deque
+from math import inf
 
 from attrs import define, field
 
@@ -98,4 +99,4 @@ class DurabilityGate:
 
     def stalled_since(self) -> float:
         """Return the start time of the oldest pending write; `inf` if there is none."""
-        return self._writes[0].since if self._writes else float("inf")
+        return self._writes[0].since if self._writes else inf

@@ -43,6 +43,8 @@ class ChildLost(Exception):
 
 def can_fork() -> bool:
     """Return whether the system shows this process's threads, and all of them are Python's."""
+    if not hasattr(os, "fork"):
+        return False
     try:
         running = {int(task.name) for task in Path("/proc/self/task").iterdir()}
     except OSError:

@@ -32,6 +32,7 @@ import trio
 from quorum.errors import ProtocolError
 from quorum.net.framing import FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
+from quorumkit.system import direct_socket
 
 MAGIC = b"QRM1"
 """The first bytes of every connection, so that one port can serve several protocols."""
@@ -96,7 +97,7 @@ class Connection:
         self._notice_seconds = notice_seconds
         self._next_notice = 0.0
         self._buffers_grew = buffers_grew
-        self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
+        self._socket = direct_socket(stream)
         self._draining = False
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0

@@ -6,12 +6,11 @@ tears writes and fails on demand. All calls block, and any of them may raise OSE
 
 from __future__ import annotations
 
-import fcntl
 import os
 from pathlib import Path
 from typing import Protocol
 
-_sync_data = getattr(os, "fdatasync", os.fsync)  # not every system has fdatasync
+from quorumkit import system
 
 
 class File(Protocol):
@@ -117,13 +116,13 @@ class _RealFile:
         self._descriptor = descriptor
 
     def write_at(self, data: bytes, offset: int) -> None:
-        written = os.pwrite(self._descriptor, data, offset)
+        written = system.write_at(self._descriptor, data, offset)
         while written < len(data):  # a signal, or more than the system writes at once
             with memoryview(data) as view:
-                written += os.pwrite(self._descriptor, view[written:], offset + written)
+                written += system.write_at(self._descriptor, view[written:], offset + written)
 
     def sync(self) -> None:
-        _sync_data(self._descriptor)
+        system.sync_file(self._descriptor)
 
     def close(self) -> None:
         os.close(self._descriptor)
@@ -136,7 +135,7 @@ class _RealSource:
 
     def read_at(self, size: int, offset: int) -> bytes:
         parts: list[bytes] = []
-        while size > 0 and (data := os.pread(self._descriptor, size, offset)):
+        while size > 0 and (data := system.read_at(self._descriptor, size, offset)):
             parts.append(data)
             size, offset = size - len(data), offset + len(data)
         return parts[0] if len(parts) == 1 else b"".join(parts)
@@ -157,14 +156,8 @@ class RealDisk:
         self.sync_directory(path.parent)
 
     def lock(self, path: Path) -> Lock:
-        """See `Disk.lock`: flock, which the system releases when the process ends."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BaseException:
-            os.close(descriptor)
-            raise
-        return _RealFile(descriptor)
+        """See `Disk.lock`. The system releases it when the process ends."""
+        return system.lock_file(path)
 
     def names(self, directory: Path) -> list[str]:
         """See `Disk.names`."""
@@ -176,20 +169,19 @@ class RealDisk:
 
     def open(self, path: Path) -> Source:
         """See `Disk.open`."""
-        return _RealSource(os.open(path, os.O_RDONLY | os.O_CLOEXEC))
+        return _RealSource(system.open_file(path, os.O_RDONLY))
 
     def create(self, path: Path) -> File:
         """See `Disk.create`."""
-        flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
-        return _RealFile(os.open(path, flags, 0o600))
+        return _RealFile(system.open_file(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC))
 
     def reopen(self, path: Path) -> File:
         """See `Disk.reopen`."""
-        return _RealFile(os.open(path, os.O_RDWR | os.O_CLOEXEC))
+        return _RealFile(system.open_file(path, os.O_RDWR))
 
     def rename(self, source: Path, target: Path) -> None:
         """See `Disk.rename`."""
-        source.rename(target)
+        source.replace(target)
 
     def truncate(self, path: Path, size: int) -> None:
         """See `Disk.truncate`."""
@@ -201,8 +193,4 @@ class RealDisk:
 
     def sync_directory(self, directory: Path) -> None:
         """See `Disk.sync_directory`."""
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        system.sync_directory(directory)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import atexit
-import os
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import Future
@@ -20,6 +19,8 @@ from typing import Any, Final, TypeAlias, TypeVar
 import trio
 from outcome import Error, Maybe
 
+from quorumkit.system import register_at_fork, require_real_threads
+
 T = TypeVar("T")
 
 Reply: TypeAlias = Callable[[Maybe[T]], None]
@@ -32,7 +33,7 @@ EXIT_SECONDS: Final = 10.0
 
 _FORKS: Final[list[None]] = []
 """It grows in each forked process. Unlike `os.getpid` it is read without a system call."""
-os.register_at_fork(after_in_child=lambda: _FORKS.append(None))
+register_at_fork(after_in_child=lambda: _FORKS.append(None))
 
 
 class Ended(Exception):
@@ -204,7 +205,7 @@ class TrioThread:
         self._portal: Portal | None = None
         self._thread: Thread | None = None
         self._users = 0
-        os.register_at_fork(
+        register_at_fork(
             before=self._lock.acquire,
             after_in_parent=self._lock.release,
             after_in_child=self._forget,
@@ -229,6 +230,7 @@ class TrioThread:
                         portal.end()
 
     def _start(self) -> Portal:
+        require_real_threads()
         started: Future[Portal] = Future()
 
         async def main() -> None:

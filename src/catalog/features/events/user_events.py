@@ -16,7 +16,7 @@ from catalog import Busy, Part, ProtocolError, Unavailable, answers
 from catalog.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
-from catalog.patterns import Pattern
+from catalog.patterns import Pattern, PatternsUnavailable
 from rumor.core.messages import UserEvent
 
 if TYPE_CHECKING:
@@ -96,10 +96,11 @@ class UserEvents(Part):
     def _take(self, received: UserEvent) -> None:
         try:
             event = Event.from_payload(received.name, received.payload, received.clock)
-        except ProtocolError as error:
+            is_addressed = self._is_addressed(event)
+        except (ProtocolError, PatternsUnavailable) as error:
             log.warning("a user event of %r is left out: %s", received.origin, error)
             return
-        if self._is_addressed(event):
+        if is_addressed:
             self._events.append(event)
             self._index += 1
             self._wakeup.set()

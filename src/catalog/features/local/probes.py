@@ -11,7 +11,6 @@ and their output says so.
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -34,6 +33,7 @@ from catalog.features.services.credentials import public_url
 from catalog.limits import OUTPUT_CHARS_MAX
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
+from quorumkit.system import IS_WINDOWS, end_process_group
 
 if TYPE_CHECKING:
     import httpx
@@ -204,6 +204,8 @@ async def script(args: tuple[str, ...]) -> Result:
     The result is there when the program itself ends. Processes that it started in the background
     go on, also if they still have its output open.
     """
+    if IS_WINDOWS:
+        return Status.CRITICAL, "script checks do not run on Windows: use an HTTP or a TTL check"
     try:
         process = await trio.lowlevel.open_process(
             list(args),
@@ -226,8 +228,7 @@ async def script(args: tuple[str, ...]) -> Result:
             _read_rest(stdout.fileno(), output)
     finally:
         if code is None:
-            with suppress(ProcessLookupError):  # its children belong to the same group
-                os.killpg(process.pid, signal.SIGKILL)
+            end_process_group(process.pid, force=True)
             with trio.CancelScope(shield=True):
                 await process.wait()
     status = {0: Status.PASSING, 1: Status.WARNING}.get(code, Status.CRITICAL)

@@ -22,7 +22,7 @@ from catalog.features.services.values import Instance
 from catalog.features.sessions.table import SESSION_TABLE, require_session
 from catalog.features.sessions.values import Session
 from catalog.limits import check_name
-from catalog.patterns import Pattern
+from catalog.patterns import Pattern, PatternsUnavailable
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -61,6 +61,8 @@ def resolve(db: Store, name: str) -> PreparedQuery | None:
         return query
     try:
         return _filled_in(query, name)
+    except PatternsUnavailable:
+        raise
     except ValueError:
         return None  # with this name the template gives an invalid service, tag or node
 

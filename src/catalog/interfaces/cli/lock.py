@@ -13,7 +13,7 @@ import signal
 import socket
 import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from math import inf
 from typing import Final
@@ -32,10 +32,11 @@ from catalog.interfaces.cli.exit_status import (
 )
 from catalog.interfaces.cli.parameters import Count, Delay, Seconds
 from quorumkit.errors import first_error
+from quorumkit.system import RELOAD_SIGNALS, end_process_group
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, *RELOAD_SIGNALS)
 FIRST_SECONDS: Final = 2.0
 """The shortest timeout: enough to create a session and make one attempt."""
 SWITCHES: Final = ("--pass-stdin", "--json", "--help", "-h")
@@ -170,9 +171,9 @@ async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdi
 
 async def _end(process: trio.Process) -> None:
     """Stop a program's process group with SIGTERM, then with SIGKILL."""
-    with trio.CancelScope(shield=True), suppress(ProcessLookupError):
-        os.killpg(process.pid, signal.SIGTERM)
+    with trio.CancelScope(shield=True):
+        end_process_group(process.pid, force=False)
         with trio.move_on_after(END_SECONDS):
             await process.wait()
-        os.killpg(process.pid, signal.SIGKILL)
+        end_process_group(process.pid, force=True)
         await process.wait()

@@ -41,6 +41,7 @@ from catalog.interfaces.dns.settings import DnsSettings
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
+from quorumkit.system import RELOAD_SIGNALS
 from rumor.errors import RumorError
 
 DEV_HTTP = "127.0.0.1:8500"
@@ -190,7 +191,7 @@ class Run:
 
     async def serve(self) -> None:
         """Run until a signal, then leave or stop; a second signal ends it at once."""
-        numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+        numbers = (signal.SIGINT, signal.SIGTERM, *RELOAD_SIGNALS)
         with trio.open_signal_receiver(*numbers) as signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
@@ -235,7 +236,7 @@ class Run:
         self, signals: AsyncIterator[int], everything: trio.CancelScope
     ) -> None:
         async for number in signals:
-            if number == signal.SIGHUP and self.path is not None:
+            if number in RELOAD_SIGNALS and self.path is not None:
                 try:
                     log.info("reloaded: %s", "; ".join(await self._reload()))
                 except (catalog.CatalogError, ValueError) as error:

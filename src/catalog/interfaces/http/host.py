@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from catalog.cluster.requests import InspectCluster
 from catalog.interfaces.http.endpoint import Call
+from quorumkit.system import memory_bytes
 
 
 async def host(call: Call) -> Response:
@@ -35,9 +36,7 @@ async def host(call: Call) -> Response:
 
 
 def _memory() -> dict[str, int]:
-    page = os.sysconf("SC_PAGE_SIZE")
-    total = page * os.sysconf("SC_PHYS_PAGES")
-    available = page * os.sysconf("SC_AVPHYS_PAGES")
+    total, available = memory_bytes()
     return {"total": total, "available": available, "used": total - available}
 
 

@@ -1,0 +1,127 @@
+"""The branches for macOS, Windows and gevent, with stand-ins for what those systems have."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from catalog.balancer import Balancers
+from quorum import Members, MemoryNetwork, MemoryStorage, blocking
+from quorum.batteries import Counter
+from quorum.storage.disk import RealDisk
+from quorumkit import system
+from quorumkit.durable_files import write_durably
+
+LIKE_WINDOWS = """
+import asyncio, filelock, os, pkgutil, select, signal, sys, tempfile, trio
+from importlib import import_module
+sys.modules["fcntl"] = None
+del os.register_at_fork, os.fork, os.pread, os.pwrite, os.fdatasync, os.killpg, select.poll
+del signal.SIGHUP, signal.SIGKILL, os.O_CLOEXEC, os.O_DIRECTORY
+import quorumkit.system
+quorumkit.system.IS_WINDOWS = True
+
+for package in ("quorum", "rumor", "catalog"):
+    for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
+        if not module.name.endswith("__main__"):
+            import_module(module.name)
+
+from catalog import AgentConfig, Service, blocking
+with tempfile.TemporaryDirectory() as data:
+    config = AgentConfig("a", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=data)
+    with blocking.open_catalog(config) as agent, blocking.connect(agent.address) as client:
+        client.register(Service("web", port=80))
+        assert len(client.lookup("web").instances) == 1
+"""
+
+
+def like_macos(monkeypatch, error: int | None = None) -> list[str]:
+    """Return a list that gets the name of each sync from now on."""
+    syncs = []
+
+    def fcntl(_descriptor, command):
+        syncs.append(command)
+        if error is not None:
+            raise OSError(error, os.strerror(error))
+
+    monkeypatch.setattr(system, "fcntl", SimpleNamespace(F_FULLFSYNC="full", fcntl=fcntl))
+    monkeypatch.setattr(os, "fsync", lambda _: syncs.append("fsync"))
+    return syncs
+
+
+def test_macos_syncs_files_and_directories_to_the_drive(monkeypatch, tmp_path):
+    """Its `fsync` would leave acknowledged writes in the cache of the drive."""
+    syncs = like_macos(monkeypatch)
+    file = RealDisk().create(tmp_path / "journal")
+    file.sync()
+    file.close()
+    write_durably(tmp_path / "record", b"data")
+
+    assert ["full"] * 3 == syncs
+
+
+def test_macos_uses_fsync_on_a_file_system_without_a_full_sync(monkeypatch, tmp_path):
+    """Network file systems are such."""
+    syncs = like_macos(monkeypatch, errno.ENOTSUP)
+    system.sync_directory(tmp_path)
+
+    assert ["full", "fsync"] == syncs
+
+
+def test_a_failed_full_sync_is_an_error(monkeypatch, tmp_path):
+    """A second sync could succeed although the data was lost."""
+    like_macos(monkeypatch, errno.EIO)
+    with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+        system.sync_directory(tmp_path)
+
+
+@pytest.mark.parametrize("has_flock", [True, False])
+def test_a_file_has_one_lock_at_a_time(monkeypatch, tmp_path, has_flock):
+    """It is free again when its holder closes it."""
+    if not has_flock:
+        monkeypatch.setattr(system, "fcntl", None)
+    with system.lock_file(tmp_path / "lock"), pytest.raises(BlockingIOError):
+        system.lock_file(tmp_path / "lock")
+    system.lock_file(tmp_path / "lock").close()
+
+
+def test_files_are_read_and_written_at_offsets_without_pread(monkeypatch, tmp_path):
+    """Windows has only a position for each open file."""
+    monkeypatch.delattr(os, "pread", raising=False)
+    monkeypatch.delattr(os, "pwrite", raising=False)
+    descriptor = system.open_file(tmp_path / "file", os.O_RDWR | os.O_CREAT)
+    system.write_at(descriptor, b"def", 3)
+    system.write_at(descriptor, b"abc", 0)
+
+    assert b"cde" == system.read_at(descriptor, 3, 2)
+    os.close(descriptor)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(sys.platform == "win32", reason="there the names are missing anyway")
+def test_all_modules_import_and_a_server_runs_without_the_names_of_unix():
+    """The server has a data directory, and its client uses TCP."""
+    done = subprocess.run(
+        [sys.executable, "-c", LIKE_WINDOWS], capture_output=True, text=True, check=False
+    )
+    assert 0 == done.returncode, done.stderr
+
+
+def test_under_gevent_the_error_names_it_and_the_way_out(monkeypatch):
+    """Trio itself would fail with an `AttributeError` about `epoll`."""
+    monkey = SimpleNamespace(is_module_patched=lambda name: name == "select")
+    monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
+    storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
+
+    with (
+        pytest.raises(RuntimeError, match=r"gevent.*gthread"),
+        blocking.open_replica("a", Counter(), storage=storage, links=links),
+    ):
+        pass
+    with pytest.raises(RuntimeError, match=r"gevent.*gthread"), Balancers() as balancers:
+        balancers["web"]
