@@ -3,7 +3,8 @@
     python -m benchmarks balancer [--quick] [--json]
 
 Five providers run in another process. For the cost they answer at once, and the CPU time of this
-process is counted. For the latency four of them take 10 ms and one takes 100 ms.
+process is counted. For the latency four of them take 10 ms and one takes 100 ms. It is
+measured with one caller and with eight, who also wait for each other in this process's event loop.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from catalog.balancer import BalancerConfig, Balancers
 from catalog.balancer.httpx import AsyncTransport, Transport
 
 DELAYS = (0.1, 0.01, 0.01, 0.01, 0.01)
-CALLERS = 8
+CALLERS = (1, 8)
 
 
 def provide(listeners: list[socket.socket]) -> None:
@@ -68,7 +69,7 @@ def cost(agent: str, ports: list[int], rounds: int, count: int) -> dict[str, flo
     return {"balanced_us": 1e6 * ours, "direct_us": 1e6 * theirs, "cost_ratio": ours / theirs}
 
 
-async def mean_latency(agent: str, config: BalancerConfig, count: int) -> float:
+async def mean_latency(agent: str, config: BalancerConfig, callers: int, count: int) -> float:
     latencies: list[float] = []
 
     async def call() -> None:
@@ -80,7 +81,7 @@ async def mean_latency(agent: str, config: BalancerConfig, count: int) -> float:
     with Balancers(agent, config=config) as balancers:
         async with httpx.AsyncClient(transport=AsyncTransport(balancers)) as client:
             await client.get("http://web/")
-            await asyncio.gather(*(call() for _ in range(CALLERS)))
+            await asyncio.gather(*(call() for _ in range(callers)))
     return 1e3 * statistics.mean(latencies)
 
 
@@ -95,10 +96,25 @@ def measure(*, quick: bool) -> dict[str, float]:
         for port in ports:
             agent.register(Service("web", id=f"web-{port}", port=port))
         found = cost(agent.address, ports, *((1, 20) if quick else (15, 300)))
-        for policy in ("least_loaded", "round_robin"):
-            run = mean_latency(agent.address, BalancerConfig(policy=policy), 5 if quick else 150)
-            found[f"{policy}_ms"] = asyncio.run(run)
-    return found | {"latency_ratio": found["least_loaded_ms"] / found["round_robin_ms"]}
+        for callers in CALLERS:
+            ours, theirs = (
+                asyncio.run(mean_latency(agent.address, config, callers, 5 if quick else 150))
+                for config in (BalancerConfig(), BalancerConfig(policy="round_robin"))
+            )
+            found[f"least_loaded_ms_{callers}"], found[f"round_robin_ms_{callers}"] = ours, theirs
+    return found
+
+
+def describe(found: dict[str, float]) -> str:
+    cost = "{balanced_us:.0f} µs balanced, {direct_us:.0f} µs direct: {cost_ratio:.2f}x"
+    lines = [f"CPU time of a request: {cost.format(**found)}"]
+    for callers in CALLERS:
+        ours, theirs = found[f"least_loaded_ms_{callers}"], found[f"round_robin_ms_{callers}"]
+        lines.append(
+            f"mean latency with one slow instance of five, {callers} at a time: {ours:.1f} ms, "
+            f"round robin {theirs:.1f} ms: {ours / theirs:.2f}x"
+        )
+    return "\n".join(lines)
 
 
 def main(arguments: list[str]) -> None:
@@ -107,9 +123,4 @@ def main(arguments: list[str]) -> None:
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     found = measure(quick=options.quick)
-    text = (
-        "CPU time of a request: {balanced_us:.0f} µs balanced, {direct_us:.0f} µs direct: "
-        "{cost_ratio:.2f}x\nmean latency with one slow instance of five: {least_loaded_ms:.1f} ms, "
-        "round robin {round_robin_ms:.1f} ms: {latency_ratio:.2f}x"
-    )
-    print(json.dumps(found) if options.json else text.format(**found))
+    print(json.dumps(found) if options.json else describe(found))

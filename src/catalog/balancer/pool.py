@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
+from itertools import accumulate
 from math import inf, log
 from random import Random
 from typing import Any, Final, Literal
@@ -160,6 +161,8 @@ class Pool:
         """The instances that pass filter 1."""
         self._choices: list[_State] = []
         """The instances that pass all filters, until the time `_choices_until`."""
+        self._bounds: list[int] = []
+        """Their cumulative weights, so that a choice takes logarithmic time."""
         self._choices_until = -inf
         self._budget = config.retry_burst
         self._budget_at: float | None = None
@@ -183,6 +186,7 @@ class Pool:
         """
         if now >= self._choices_until:
             self._choices = self._filter(self._usable, now)
+            self._bounds = _bounds_of(self._choices)
             probes = (one.probe_at for one in self._usable if one.ejection and one.probe_at > now)
             self._choices_until = min(probes, default=inf)
         if not self._choices:
@@ -293,8 +297,8 @@ class Pool:
         return Attempt(state.endpoint, now, is_probe, state)
 
     def _better_of_two(self, choices: Sequence[_State], now: float) -> _State:
-        weights = [one.endpoint.weight for one in choices]
-        first, *others = self._random.choices(choices, weights, k=4)
+        bounds = self._bounds if choices is self._choices else _bounds_of(choices)
+        first, *others = self._random.choices(choices, cum_weights=bounds, k=4)
         second = next((one for one in others if one is not first), first)
         if first.ejection and first.probe_at <= now:
             return first  # its old latency must not prevent the probe
@@ -312,6 +316,10 @@ class Pool:
         elapsed = 0.0 if self._budget_at is None else now - self._budget_at
         earned = deposit + elapsed * self.config.retry_rate
         self._budget, self._budget_at = min(self._budget + earned, self.config.retry_burst), now
+
+
+def _bounds_of(choices: Sequence[_State]) -> list[int]:
+    return list(accumulate(one.endpoint.weight for one in choices))
 
 
 def _in_turn(choices: Sequence[_State]) -> _State:
