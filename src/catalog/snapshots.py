@@ -4,8 +4,8 @@
     {"cluster": ..., "index": ..., "sha256": ..., "size": ..., "time": ..., "version": ...}
     (the image: see `catalog.store.snapshot`)
 
-The first two lines are text, the image is what servers exchange. The HTTP interface compresses the
-file with gzip, as Consul does; both forms can be restored everywhere.
+The first two lines are text, the image is what servers exchange. The HTTP interface puts the file
+into an archive of the form that Consul's tools expect; both forms can be restored everywhere.
 Saving does not disturb other requests. Restoring replaces everything on all servers with one log
 entry (see `catalog.store.restore`).
 """
@@ -14,11 +14,13 @@ from __future__ import annotations
 
 import json
 import secrets
+import tarfile
 import zlib
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from hashlib import sha256
+from io import BytesIO
 from typing import Any, Final
 
 import trio
@@ -36,6 +38,8 @@ HEAD_BYTES_MAX: Final = 4096
 GZIP_MARK: Final = b"\x1f\x8b"
 GZIP_BITS: Final = 16 + zlib.MAX_WBITS
 """Tells `zlib` to read and write the format of gzip."""
+STATE_FILE: Final = "state.bin"
+"""The name of the snapshot file in an archive."""
 UNPACKED_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Size of a compressed snapshot after decompression."""
 
@@ -92,6 +96,40 @@ async def save(catalog: Catalog) -> AsyncIterator[bytes]:
         raise CatalogError("the snapshot was damaged during the download: save it again")
 
 
+async def archived(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield the parts from `save` as a gzipped tar archive, which `consul snapshot save` checks."""
+    head, packer = _head(first)[0], zlib.compressobj(wbits=GZIP_BITS)
+    index, size, digest = head["index"], len(first) + head["size"], sha256(first)
+    about = {"Version": 1, "ID": f"catalog-{index}", "Index": index, "Size": size}
+    meta = json.dumps(about).encode()
+    yield packer.compress(_tar_file("meta.json", meta) + _tar_head(STATE_FILE, size) + first)
+    async for part in rest:
+        digest.update(part)
+        yield packer.compress(part)
+    sums = f"{sha256(meta).hexdigest()}  meta.json\n{digest.hexdigest()}  {STATE_FILE}\n"
+    padding, end = bytes(-size % tarfile.BLOCKSIZE), bytes(2 * tarfile.BLOCKSIZE)
+    yield packer.compress(padding + _tar_file("SHA256SUMS", sums.encode()) + end) + packer.flush()
+
+
+def _tar_head(name: str, size: int) -> bytes:
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.mode = size, 0o600
+    return entry.tobuf()
+
+
+def _tar_file(name: str, content: bytes) -> bytes:
+    return _tar_head(name, len(content)) + content + bytes(-len(content) % tarfile.BLOCKSIZE)
+
+
+def _from_archive(data: bytes) -> bytes:
+    try:
+        with tarfile.open(fileobj=BytesIO(data), mode="r:") as archive:
+            entry = archive.getmember(STATE_FILE)
+    except (tarfile.TarError, KeyError, ValueError) as error:
+        raise ProtocolError(f"this is not a snapshot of the catalog: {error}") from error
+    return data[entry.offset_data : entry.offset_data + entry.size]
+
+
 def unpack(data: bytes) -> Saved:
     """Return the contents of a snapshot file, compressed or not.
 
@@ -101,6 +139,8 @@ def unpack(data: bytes) -> Saved:
     """
     if data.startswith(GZIP_MARK):
         data = _decompressed(data)
+        if not data.startswith(MARK):
+            data = _from_archive(data)
     head, image = _head(data)
     try:
         saved = Saved(

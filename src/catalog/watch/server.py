@@ -172,8 +172,11 @@ class Subscriptions:
             raise Busy(f"this client has {SUBSCRIPTIONS_MAX} subscriptions; close some of them")
         mark = partial(client.mark, number)
         urgent = request.wait <= INTERVAL_SECONDS_MIN
-        client.cursors[number] = Cursor(request.topic, request.after, urgent, mark)
-        self._replica.store.attach(request.topic, mark)
+        db = self._replica.store
+        table = db.tables.get(request.table)  # an unknown one fails when it is read
+        topic = request.topic if table is None else table.topic(request.index, request.value)
+        client.cursors[number] = Cursor(topic, request.after, urgent, mark)
+        db.attach(topic, mark)
         mark()
 
     def _remove(self, client: Subscriber, number: int) -> None:

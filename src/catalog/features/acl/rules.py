@@ -12,13 +12,13 @@ that name their line.
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from attrs import frozen
 
 from catalog import Access
+from catalog.features.acl.hcl import Setting, read_settings
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
 """Resources whose rules are about names, or about all names that begin with a prefix."""
@@ -65,101 +65,60 @@ def parse_rules(text: str) -> tuple[Rule, ...]:
     """
     if len(text.encode()) > RULES_BYTES_MAX:
         raise RulesError(f"the rules take more than {RULES_BYTES_MAX} bytes; split the policy")
-    if not text.strip():
-        return ()
-    table = _load_json(text) if text.lstrip().startswith("{") else _load_hcl(text)
-    return tuple(rule for word, value in table.items() for rule in _rules(word, value, text))
-
-
-def _load_json(text: str) -> Mapping[str, Any]:
     try:
-        table: Mapping[str, Any] = json.loads(text, object_pairs_hook=_without_repeats)
+        settings = read_settings(text)
     except ValueError as error:
-        raise RulesError(f"the rules are not valid JSON: {error}") from error
-    return table
+        raise RulesError(str(error)) from None
+    _refuse_repeats(one for one in settings if one.name.lower() in UNNAMED)
+    return tuple(rule for setting in settings for rule in _rules(setting))
 
 
-def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    table = dict(pairs)
-    if len(table) < len(pairs):
-        names = [name for name, _ in pairs]
-        repeated = next(name for name in names if names.count(name) > 1)
-        raise RulesError(f"{repeated!r} is given twice; keep one of them")
-    return table
+def _refuse_repeats(settings: Iterable[Setting]) -> None:
+    """Refuse a name with two values; Consul silently uses the last one."""
+    values: dict[str, object] = {}
+    for one in settings:
+        if values.setdefault(one.name.lower(), one.value) != one.value:
+            raise RulesError(f"line {one.line}: {one.name!r} is given twice; keep one of them")
 
 
-def _load_hcl(text: str) -> Mapping[str, Any]:
-    try:
-        import hcl2  # noqa: PLC0415 - an extra
-        from lark.exceptions import LarkError  # noqa: PLC0415
-    except ModuleNotFoundError as error:
-        raise RulesError(
-            "rules in HCL need the extra: pip install 'quorumkit[acl]'; rules in JSON do not"
-        ) from error
-    for word in UNNAMED:
-        uses = list(re.finditer(rf"^[^#/]*?(?<![\w\"]){word}\s*=", text, re.MULTILINE))
-        if len(uses) > 1:  # the parser would silently keep the last one
-            raise RulesError(f"line {_line(text, uses[1].end())}: {word!r} is given twice")
-    options = hcl2.SerializationOptions(
-        with_comments=False, with_meta=True, explicit_blocks=False, strip_string_quotes=True
-    )
-    try:
-        table: Mapping[str, Any] = hcl2.loads(text + "\n", serialization_options=options)
-    except LarkError as error:
-        line = getattr(error, "line", -1)
-        place = f"line {line}" if line > 0 else "the end"
-        raise RulesError(f"{place}: the rules are not valid HCL") from error
-    return table
-
-
-def _rules(word: str, value: Any, text: str) -> Iterator[Rule]:
-    """Yield the rules of one top-level word, which may stand for several blocks."""
+def _rules(setting: Setting) -> Iterator[Rule]:
+    """Yield the rules of one top-level word, which may have several names."""
+    word, place = setting.name.lower(), f"line {setting.line}"
     if word in UNNAMED:
-        yield Rule(word, _access(value, word, _place(text, word)))
+        if setting.value:
+            yield Rule(word, _access(setting, word))
         return
     resource = word.removesuffix("_prefix")
     if resource not in NAMED:
         known = ", ".join([*NAMED, *(f"{one}_prefix" for one in NAMED), *UNNAMED])
-        raise RulesError(f"{_place(text, word)}: {word!r} is not a resource; there are: {known}")
-    for block in value if isinstance(value, list) else [value]:
-        if not isinstance(block, dict):
-            raise RulesError(f'{_place(text, word)}: write {word} "NAME" {{ policy = "read" }}')
-        for name, settings in block.items():
-            if not name.startswith("__") or isinstance(settings, dict):  # not the parser's notes
-                place, access = _settings(settings, word, name, text)
-                yield Rule(resource, _access(access, word, place), name, word != resource)
+        raise RulesError(f"{place}: {word!r} is not a resource; there are: {known}")
+    if isinstance(setting.value, str):
+        raise RulesError(f'{place}: write {word} "NAME" {{ policy = "read" }}')
+    for block in setting.value:
+        yield Rule(resource, _access(_policy(block, word), word), block.name, word != resource)
 
 
-def _settings(settings: Any, word: str, name: str, text: str) -> tuple[str, Any]:
-    """Return where a rule about a name stands in the text, and the access that it gives."""
-    place = _place(text, word)
-    if isinstance(settings, dict):
-        place = f"line {settings['__start_line__']}" if "__start_line__" in settings else place
-        known = {key for key in settings if not key.startswith("__")} - WITHOUT_EFFECT
-        if known == {"policy"}:
-            return place, settings["policy"]
-        for key in sorted(known - {"policy"}):
-            raise RulesError(f"{place}: {word} {name!r} has no setting {key!r}, only 'policy'")
-    raise RulesError(f'{place}: {word} {name!r} needs a policy, such as policy = "read"')
+def _policy(block: Setting, word: str) -> Setting:
+    """Return the setting `policy` of the block about a name."""
+    what = f"line {block.line}: {word} {block.name!r}"
+    inner = () if isinstance(block.value, str) else block.value
+    settings = [one for one in inner if one.name.lower() not in WITHOUT_EFFECT]
+    for one in settings:
+        if one.name.lower() != "policy":
+            raise RulesError(f"{what} has no setting {one.name!r}, only 'policy'")
+    if not settings:
+        raise RulesError(f'{what} needs a policy, such as policy = "read"')
+    _refuse_repeats(settings)
+    return settings[0]
 
 
-def _access(value: Any, word: str, place: str) -> Access:
+def _access(setting: Setting, word: str) -> Access:
     levels = [
-        one.value
-        for one in Access
-        if one is not Access.LIST or (word.startswith("key") and word != "keyring")
+        one.value for one in Access if one is not Access.LIST or word in ("key", "key_prefix")
     ]
-    if value not in levels:
+    value = setting.value if isinstance(setting.value, str) else "{...}"
+    if value.lower() not in levels:
         raise RulesError(
-            f"{place}: {value!r} is not a valid access to {word!r}: {', '.join(levels)}"
+            f"line {setting.line}: {value!r} is not a valid access to {word!r}: {', '.join(levels)}"
         )
-    return Access(value)
-
-
-def _place(text: str, word: str) -> str:
-    found = re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text)
-    return f"line {_line(text, found.start() if found else 0)}"
-
-
-def _line(text: str, offset: int) -> int:
-    return text.count("\n", 0, offset) + 1
+    return Access(value.lower())

@@ -56,7 +56,7 @@ class SetCoordinates(Command[None]):
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
         for coordinate in self.coordinates:
-            if db[SERVICE_TABLE].bare_node(coordinate.node) is not None:
+            if coordinate.node in db[SERVICE_TABLE].records:
                 db[COORDINATE_TABLE].put(coordinate)
 
     def needs(self, _db: Store) -> Iterable[Need]:
@@ -74,4 +74,8 @@ class Coordinates(Query[tuple[Coordinate, ...]]):
     def run(self, db: Store) -> tuple[Coordinate, ...]:
         """See `Query.run`."""
         table = db[COORDINATE_TABLE]
-        return table.where("key", self.node) if self.node else table.all()
+        return (
+            table.where("key", db[SERVICE_TABLE].node_names.of(self.node))
+            if self.node
+            else table.all()
+        )

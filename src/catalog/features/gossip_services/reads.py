@@ -105,7 +105,7 @@ class MergedReads:
 
     def _has_gossip(self, request: ServiceQuery[Any]) -> bool:
         """Return true for the lookup of a service that has gossip instances now."""
-        return isinstance(request, Lookup) and bool(self._view.by_name.get(request.name))
+        return isinstance(request, Lookup) and bool(self._view.by_name.get(request.name.lower()))
 
     async def _merged(self, request: ServiceQuery[Any], raft: Reply[Any]) -> Reply[Any]:
         if type(request) is GossipServices and not self._view.by_name:
@@ -211,7 +211,7 @@ def _not_before(reply: Reply[Any], after: int | None) -> Reply[Any]:
 
 def _topic_of(request: ServiceQuery[Any]) -> Topic:
     if type(request) is Lookup:
-        return "service", request.name
+        return "service", request.name.lower()
     if type(request) is GossipServices:
         return NAMES
     return SERVICES if type(request) is Services else EVERYTHING

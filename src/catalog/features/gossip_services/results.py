@@ -8,26 +8,21 @@ from typing import Any, Final, TypeAlias
 from catalog import evolve_unchecked
 from catalog.features.gossip_services.view import GossipView
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, ServiceQuery, Services
-from catalog.features.services.table import has_meta
+from catalog.features.services.table import has_meta, tags_of
 from catalog.features.services.values import Instance, NodeCheck, NodeView, View
 
 Tags: TypeAlias = dict[str, tuple[str, ...]]
 
 
 def _lookup(view: GossipView, read: Lookup) -> View:
-    known = view.by_name.get(read.name, {})
+    known = view.by_name.get(read.name.lower(), {})
     found = tuple(known[key] for key in sorted(known) if has_meta(known[key].node, read.node_meta))
     return View(0, read.name, found).select(healthy=read.healthy, tag=read.tag)
 
 
 def _services(view: GossipView, read: Services) -> Tags:
-    found = _tags(
-        (name, one.service.tags)
-        for name, instances in view.by_name.items()
-        for one in instances.values()
-        if has_meta(one.node, read.node_meta)
-    )
-    return read.permitted(found)
+    instances = (one for named in view.by_name.values() for one in named.values())
+    return read.permitted(tags_of(one for one in instances if has_meta(one.node, read.node_meta)))
 
 
 def _nodes(view: GossipView, read: Nodes) -> tuple[NodeView, ...]:

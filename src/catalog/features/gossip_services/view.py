@@ -72,6 +72,7 @@ class GossipView:
 
     def __init__(self, config: AgentConfig, gossip: rumor.Agent, agents: KnownAgents) -> None:
         self.by_name: dict[str, dict[tuple[str, str], Instance]] = {}
+        """The instances by the name of their service in lower case."""
         self.indexes: dict[Topic, int] = {}
         """Empty as long as no agent uses gossip replication."""
         self._config = config
@@ -97,7 +98,7 @@ class GossipView:
 
     def check_allowed(self, name: str) -> None:
         """Raise `ValueError` unless a service of this name may use gossip replication."""
-        if name == SERVERS:
+        if name.lower() == SERVERS:
             raise ValueError(f"the service {name!r} lists the servers: choose another name")
         if not self._config.acl.allows_gossip(name):
             raise ValueError(
@@ -108,7 +109,10 @@ class GossipView:
     def nodes(self, only: str | None = None) -> Iterator[NodeView]:
         """Yield the nodes that have instances; without servers, those of all living agents."""
         known = self._agents.known
-        for name in known if only is None else known.keys() & {only}:
+        names = list(known) if only is None else [only]
+        if only is not None and only not in known:
+            names = [name for name in known if name.lower() == only.lower()]
+        for name in names:
             records = sorted(self._by_node.get(name, {}).items())
             found = tuple(one for _, (_, one) in records if one is not None)
             if found:
@@ -205,7 +209,7 @@ class GossipView:
 
     def _replace(self, old: Instance | None, new: Instance | None) -> Instance | None:
         """Store an instance in place of another one; return it with its indexes."""
-        names = [one.service.name for one in (old, new) if one is not None]
+        names = [one.service.name.lower() for one in (old, new) if one is not None]
         if not names:
             return None
         changes: Counter[Topic] = Counter()
@@ -214,7 +218,7 @@ class GossipView:
                 service = evolve_unchecked(one.service, create_index=0, modify_index=0)
                 definition = sign * _fingerprint(one.node, service)
                 whole = sign * _fingerprint(one.node, service, one.checks, one.node_checks)
-                changes.update({("service", service.name): whole, EVERYTHING: whole})
+                changes.update({("service", service.name.lower()): whole, EVERYTHING: whole})
                 changes[SERVICES] += definition
         if not changes[SERVICES]:
             del changes[SERVICES]

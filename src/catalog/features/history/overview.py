@@ -18,7 +18,7 @@ from catalog.features.history.requests import NodeSummary, Overview, OverviewRep
 from catalog.features.history.timeline import TIMELINE
 from catalog.features.history.values import HistoryEvent, HistoryKind, MayRead, Problem, is_visible
 from catalog.features.services.checks import SEVERITY, Status, worst
-from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE, tags_of
+from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from quorumkit.nursery import background_tasks
 
@@ -139,12 +139,12 @@ class OverviewServer(Part):
     def _services(self, hidden_nodes: set[str]) -> Iterator[ServiceSummary]:
         table = self._server.db[SERVICE_TABLE]
         if hidden_nodes:
-            for view in map(table.view, table.tags({})):
+            for view in map(table.view, table.names()):
                 if shown := [one for one in view.instances if one.node.name not in hidden_nodes]:
                     yield summarize(view.name, shown)
             return
         known, self._summaries = self._summaries, {}
-        for name in table.tags({}):
+        for name in table.names():
             index, cached = table.index_of(BY_SERVICE, name), known.get(name)
             if cached is None or cached[0] != index:
                 cached = index, summarize(name, table.view(name).instances)
@@ -207,7 +207,7 @@ def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
         counts[Status.PASSING],
         counts[Status.WARNING],
         counts[Status.CRITICAL],
-        tags_of(instances)[:TAGS_SHOWN],
+        tuple(sorted({tag for one in instances for tag in one.service.tags}))[:TAGS_SHOWN],
         cause and f"{example.service.id} on {example.node.name}: {cause}",
     )
 

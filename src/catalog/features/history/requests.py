@@ -51,7 +51,7 @@ class History(Query[tuple[HistoryEvent, ...]]):
             one
             for one in db[TIMELINE].latest()
             if self.kind in (None, one.kind)
-            and self.service in ("", one.service)
+            and self.service.lower() in ("", one.service.lower())
             and self.node in ("", one.node)
             and search in f"{one.text}: {one.cause} {one.origin} {one.service}".lower()
             and is_visible(one, self.caller.may_read)
@@ -77,12 +77,12 @@ class InstancesAt(Query[tuple[PastInstance, ...]]):
                 f"the history of instances begins at {begin.isoformat()}; choose a later time"
             )
         with db.untracked():  # each relevant change is an event as well
-            names = [self.service] if self.service else services.tags({})
+            names = [self.service] if self.service else services.names()
             present = [one for name in names for one in services.view(name).instances]
         return tuple(
             one
             for one in timeline.rewind(present, self.time_ms)
-            if self.service in ("", one.service)
+            if self.service.lower() in ("", one.service.lower())
             and may_read("service", one.service)
             and may_read("node", one.node)
         )

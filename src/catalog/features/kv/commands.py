@@ -165,8 +165,8 @@ class ReadKey(Command[KeyValue | None]):
         return entry
 
     def needs(self, _db: Store) -> Iterable[Need]:
-        """Need nothing: the result has only what the caller may read."""
-        return ()
+        """Need the permission only where a hidden key would be taken for an absent one."""
+        return () if self.required else (Need("key", READ, self.key),)
 
     def result_bytes(self, result: KeyValue) -> int:
         """See `Command.result_bytes`."""

@@ -170,6 +170,7 @@ class AntiEntropy:
                     local.register(
                         known, now=now, token=before.token, keep=before.keep, owner=before.owner
                     )
+                    local.registrations[service.id].retagged = before.retagged
                 else:
                     local.deregister(service.id)
                 self._registrations_changed(service.id)
@@ -203,9 +204,13 @@ class AntiEntropy:
     def _define(self, request: Register) -> None:
         """Give a service the definition of this request."""
         service, owner, now = request.service, request.owner, trio.current_time()
+        known = self.local.service(service.id)
         self.local.register(
             service, now=now, token=request.acl_token, keep=request.keep, owner=owner
         )
+        # An owner repeats its request after each lost connection, which must not undo an override.
+        if known is not None and (known.tags != service.tags or not owner):
+            self.local.registrations[service.id].retagged = True
         if owner:
             self.local.registrations[service.id].claims[owner] = request
 
@@ -476,7 +481,9 @@ class AntiEntropy:
         try:
             if stored is None:
                 reply = await self._tokens.read()
-                self._index, stored = reply.index, stored_of(reply.value, local.node.role)
+                view = reply.value  # it may be that of an agent whose name differs only in case
+                own = view if view and view.node.name == local.node.name else None
+                self._index, stored = reply.index, stored_of(own, local.node.role)
                 unknown = (stored or {}).keys() - local.registrations.keys() - changed.keys()
                 found = dict.fromkeys((*local.registrations, *(stored or ())))
                 for key in filter(self._may_register_again, unknown):
@@ -492,6 +499,8 @@ class AntiEntropy:
             raise
         for key in changed:
             self._errors.pop(key, None)
+            if key in local.registrations and key not in errors and key not in local.changed:
+                local.registrations[key].retagged = False
         self._errors |= errors
         if errors:
             return False

@@ -5,8 +5,8 @@ that are only in the catalog are removed. This repairs every loss: a write that 
 mistake of an operator, a catalog that was restored from an old snapshot.
 
 Two things belong to others. The tags of a service with `enable_tag_override` may be changed in the
-catalog. On a server's node, the leader registers the service `consul`
-(`catalog.features.services.reconcile`).
+catalog, until the service is registered again. On a server's node, the leader registers the service
+`consul` (`catalog.features.services.reconcile`).
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def stored_after(
     for key in keys:
         ours = local.in_raft(key)
         if ours is not None:
-            service = _for_catalog(ours.service, stored.get(key))
+            service = _for_catalog(ours, stored.get(key))
             found[key] = Stored(service, ours.states)
     return found
 
@@ -113,7 +113,7 @@ def _registered(
 ) -> Iterator[Command[Any]]:
     """Yield the commands for one registration of the agent."""
     known = {} if theirs is None else theirs.checks
-    service = _for_catalog(ours.service, theirs)
+    service = _for_catalog(ours, theirs)
     defined = {} if service is None else service.named_checks()
     if service is not None and (
         theirs is None or theirs.service != service or defined.keys() - known.keys()
@@ -135,10 +135,10 @@ def _registered(
             yield RegisterCheck(node, state, key)
 
 
-def _for_catalog(service: Service | None, theirs: Stored | None) -> Service | None:
+def _for_catalog(ours: Registration, theirs: Stored | None) -> Service | None:
     """Return a service without credentials, and with the catalog's tags if they may override."""
-    service = service and service.without_credentials()
-    if service is None or not service.enable_tag_override:
+    service = ours.service and ours.service.without_credentials()
+    if service is None or not service.enable_tag_override or ours.retagged:
         return service
     if theirs is None or theirs.service is None:
         return service

@@ -52,6 +52,8 @@ class Registration:
     """The request of each owner that has not ended. They are not saved: owners repeat them."""
     token: str = ""
     """The secret of the token by which it was registered. The catalog is written with it."""
+    retagged: bool = False
+    """True until the catalog has the tags of a repeated registration, which replace others'."""
 
     @property
     def states(self) -> dict[str, CheckState]:

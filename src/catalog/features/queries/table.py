@@ -35,7 +35,7 @@ QUERY_TABLE: Final = Table(
     PreparedQuery,
     "id",
     {
-        "name": lambda query: [query.name] if query.name else [],
+        "name": lambda query: [query.name.lower()] if query.name else [],
         "session": lambda query: [query.session] if query.session else [],
     },
     watch_needs=lambda _index, _value: [Need("acl", READ)],  # knowing an ID is a permission
@@ -53,9 +53,13 @@ def resolve(db: Store, name: str) -> PreparedQuery | None:
     """Return the query that a name or ID selects, with its template filled in, or `None`."""
     table = db[QUERY_TABLE]
     table.depend()  # any new template may match
-    query = table.get(name) or next(iter(table.where("name", name)), None)
+    query = table.get(name) or next(iter(table.where("name", name.lower())), None)
     if query is None:
-        found = (one for one in table.all() if one.is_template and name.startswith(one.name))
+        found = (
+            one
+            for one in table.all()
+            if one.is_template and name.lower().startswith(one.name.lower())
+        )
         query = max(found, key=lambda one: len(one.name), default=None)
     if query is None or not query.is_template:
         return query
@@ -74,7 +78,7 @@ def _filled_in(query: PreparedQuery, name: str) -> PreparedQuery:
     groups: tuple[str, ...] = ()
     if template.regexp:
         groups = Pattern(template.regexp).groups(name)
-    parts = {"full": name, "prefix": query.name, "suffix": name.removeprefix(query.name)}
+    parts = {"full": name, "prefix": query.name, "suffix": name[len(query.name) :]}
 
     def value(place: re.Match[str]) -> str:
         if place[1]:
@@ -132,7 +136,7 @@ class SetQuery(Command[None]):
         query = self.query
         if query.session:
             require_session(db, query.session)
-        for other in db[QUERY_TABLE].where("name", query.name):
+        for other in db[QUERY_TABLE].where("name", query.name.lower()):
             if other.id != query.id:
                 raise Refuse(
                     f"the name {query.name!r} belongs to query {other.id!r}; nothing changed: "

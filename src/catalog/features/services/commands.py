@@ -55,11 +55,10 @@ class RegisterNode(Command[NodeView | None]):
 
     def apply(self, db: Store) -> NodeView | None:
         """See `Command.apply`."""
-        table, index, name = db[SERVICE_TABLE], db.applied, self.node.name
-        view = table.bare_node(name)
-        old = None if view is None else view.node
+        table, index, (view, node) = db[SERVICE_TABLE], db.applied, self._known_and_new(db)
+        old, name = None if view is None else view.node, node.name
         check_cas(self.cas, old, "node %r", name)
-        node = written(self.node, old, index)
+        node = written(node, old, index)
         if view is None:
             table.put_node(NodeView(node, None, index, index))
         elif self.update and old != node:
@@ -68,9 +67,19 @@ class RegisterNode(Command[NodeView | None]):
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        known = db[SERVICE_TABLE].bare_node(self.node.name)
-        stays = known is not None and (known.node == self.node or not self.update)
-        return () if stays else (Need("node", WRITE, self.node.name),)
+        known, node = self._known_and_new(db)
+        stays = known is not None and (known.node == node or not self.update)
+        return () if stays else (Need("node", WRITE, node.name),)
+
+    def _known_and_new(self, db: Store) -> tuple[NodeView | None, Node]:
+        """Return the node that is replaced, and the new one with the spelling of its name."""
+        node = self.node
+        known = db[SERVICE_TABLE].bare_node(node.name)
+        if known is None or known.node.name == node.name:
+            return known, node
+        if node.id and known.node.id not in ("", node.id):
+            return None, node  # two agents, whose names differ only in case
+        return known, evolve_unchecked(node, name=known.node.name)
 
 
 @frozen
@@ -83,13 +92,13 @@ class DeregisterNode(Command[None]):
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
         table = db[SERVICE_TABLE]
-        if (record := table.records.get(self.node)) is not None:
+        if (record := table.find(self.node)) is not None:
             check_cas(self.cas, record.view.node, "node %r", self.node)
             table.remove_node(record)
 
-    def needs(self, _db: Store) -> Iterable[Need]:
+    def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return (Need("node", WRITE, self.node),)
+        return _needs_on(db, self.node, NODE)
 
 
 @frozen
@@ -115,6 +124,8 @@ class RegisterService(Command[Instance | None]):
     def apply(self, db: Store) -> Instance | None:
         """See `Command.apply`."""
         record, service, index = require_node(db, self.node), self.service, db.applied
+        if record.is_external and (known_id := record.service_ids.of(service.id)) != service.id:
+            service = evolve_unchecked(service, id=known_id)
         old = new = record.instances.get(service.id)
         check_cas(self.cas, old and old.service, _SERVICE, service.id, self.node)
         if self.keep_checks and old is not None:
@@ -156,9 +167,7 @@ class DeregisterService(Command[None]):
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return needs_to_change(
-            self.node, _service_name(db, self.node, self.service_id), remove=True
-        )
+        return _needs_on(db, self.node, _service_name(db, self.node, self.service_id), remove=True)
 
 
 def _clip_texts(state: CheckState) -> CheckState:
@@ -197,25 +206,28 @@ class RegisterCheck(Command[NodeCheck | None]):
 
     def apply(self, db: Store) -> NodeCheck | None:
         """See `Command.apply`."""
-        record = require_node(db, self.node)
-        if self.service_id != NODE and self.service_id not in record.instances:
+        record, check = require_node(db, self.node), self.check
+        owner = record.service_ids.of(self.service_id)
+        if owner != NODE and owner not in record.instances:
             raise unknown_service(self.service_id, self.node)
-        _put_check(db, record, self.service_id, self.check, self.cas)
-        return record.check(self.check.id) if db.in_transaction else None
+        if record.is_external:
+            check = evolve_unchecked(check, id=record.check_ids.of(check.id))
+        _put_check(db, record, owner, check, self.cas)
+        return record.check(check.id) if db.in_transaction else None
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
         before = _owner_name(db, self.node, self.check.id)
         owner = _service_name(db, self.node, self.service_id) if self.service_id else NODE
-        needs = needs_to_change(self.node, owner)
-        return needs if before in (None, owner) else (*needs, *needs_to_change(self.node, before))
+        needs = _needs_on(db, self.node, owner)
+        return needs if before in (None, owner) else (*needs, *_needs_on(db, self.node, before))
 
     def needs_after(self, db: Store, earlier: Sequence[Command[Any]]) -> Iterable[Need]:
         """Count a new check to the service that an earlier part registers."""
         if _owner_name(db, self.node, self.check.id) is None:
             for service in _new_services(db, self.node, earlier):
                 if service.id == self.service_id:
-                    return needs_to_change(self.node, service.name)
+                    return _needs_on(db, self.node, service.name)
         return self.needs(db)
 
 
@@ -233,14 +245,17 @@ class DeregisterCheck(Command[None]):
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
         table = db[SERVICE_TABLE]
-        record = table.records.get(self.node)
-        if record is not None and (old := record.state(self.check_id)) is not None:
+        record = table.find(self.node)
+        if (
+            record is not None
+            and (old := record.state(record.check_ids.of(self.check_id))) is not None
+        ):
             check_cas(self.cas, old, _CHECK, self.check_id, self.node)
             table.set_check(record, record.owners[old.id], old.id, None)
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return needs_to_change(self.node, _owner_name(db, self.node, self.check_id), remove=True)
+        return _needs_on(db, self.node, _owner_name(db, self.node, self.check_id), remove=True)
 
 
 @frozen
@@ -255,7 +270,7 @@ class SetCheck(Command[None]):
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
         record = require_node(db, self.node)
-        old = record.state(self.check_id)
+        old = record.state(record.check_ids.of(self.check_id))
         if old is None:
             raise unknown_check(self.check_id, self.node)
         if old.status is not self.status or old.output != self.output:
@@ -266,14 +281,14 @@ class SetCheck(Command[None]):
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return needs_to_change(self.node, _owner_name(db, self.node, self.check_id))
+        return _needs_on(db, self.node, _owner_name(db, self.node, self.check_id))
 
     def needs_after(self, db: Store, earlier: Sequence[Command[Any]]) -> Iterable[Need]:
         """Count a new check to the service that an earlier part registers."""
         if _owner_name(db, self.node, self.check_id) is None:
             for service in _new_services(db, self.node, earlier):
                 if self.check_id in service.named_checks():
-                    return needs_to_change(self.node, service.name)
+                    return _needs_on(db, self.node, service.name)
         return self.needs(db)
 
 
@@ -290,9 +305,9 @@ class SetNodeHealth(Command[None]):
         state = CheckState(GOSSIP_CHECK, self.status, self.output)
         _put_check(db, require_node(db, self.node), NODE, state, cas=None)
 
-    def needs(self, _db: Store) -> Iterable[Need]:
+    def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return (Need("node", WRITE, self.node),)
+        return _needs_on(db, self.node, NODE)
 
 
 @frozen
@@ -354,7 +369,7 @@ class ReadCheck(Command[NodeCheck]):
 
 def require_node(db: Store, name: str) -> NodeRecord:
     """Return the record of a node; raise `Refuse` if it is unknown."""
-    if (record := db[SERVICE_TABLE].records.get(name)) is None:
+    if (record := db[SERVICE_TABLE].find(name)) is None:
         raise Refuse(
             f"node {name!r} is not in the catalog; nothing changed: register the node first, or "
             f"wait until the leader has learned of it by gossip",
@@ -435,6 +450,11 @@ def needs_to_change(node: str, name: str | None, *, remove: bool = False) -> tup
     return (Need("service", WRITE, name, instead=on_node if remove else None),)
 
 
+def _needs_on(db: Store, node: str, name: str | None, *, remove: bool = False) -> tuple[Need, ...]:
+    """See `needs_to_change`. The rules for the node's own spelling count, not the sender's."""
+    return needs_to_change(db[SERVICE_TABLE].node_names.of(node), name, remove=remove)
+
+
 def _service_name(db: Store, node: str, service_id: str) -> str | None:
     instance = db[SERVICE_TABLE].instance(node, service_id)
     return None if instance is None else instance.service.name
@@ -454,6 +474,6 @@ def _new_services(db: Store, node: str, commands: Sequence[Command[Any]]) -> lis
         one.service
         for one in reversed(commands)
         if isinstance(one, RegisterService)
-        and one.node == node
+        and one.node.lower() == node.lower()
         and _service_name(db, node, one.service.id) is None
     ]

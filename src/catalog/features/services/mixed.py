@@ -61,7 +61,7 @@ class GossipNames:
         return not scope.cancelled_caught
 
     def _uses_gossip(self, name: str) -> bool:
-        return self._names is None or name in self._names
+        return self._names is None or name.lower() in self._names
 
     async def _watch(self, known: trio.Event) -> None:
         after = None

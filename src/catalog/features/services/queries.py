@@ -171,10 +171,17 @@ def arranged(
         return inf if here is None or there is None else here.distance(there)
 
     with db.untracked():  # positions change all the time, and must not wake the readers
-        return tuple(sorted(found, key=partial(distance, positions.get(near))))
+        return tuple(
+            sorted(
+                found, key=partial(distance, positions.get(db[SERVICE_TABLE].node_names.of(near)))
+            )
+        )
 
 
 @request(Answerer.AGENT, any_datacenter=True, needs=FILTERED)
 @frozen
 class GossipServices(ServiceQuery[tuple[str, ...] | None]):
-    """Return the services that have or had gossip instances; `None`: all, there are no servers."""
+    """Return the services that have or had gossip instances, in lower case.
+
+    `None` stands for all services: there are no servers.
+    """

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from attrs import Factory, define, frozen
+from attrs import Factory, define, field, frozen
 
 from catalog import evolve_unchecked
+from catalog.features.services.spellings import Spellings
 from catalog.features.services.values import CheckState, Instance, NodeCheck, NodeView, Service
 from catalog.store.content import Group
 
@@ -24,6 +25,16 @@ class NodeRecord:
     """The instances by service ID."""
     owners: dict[str, str] = Factory(dict)
     """The service of each check, or `NODE`, by check ID."""
+    service_ids: Spellings = field(init=False, eq=False)
+    check_ids: Spellings = field(init=False, eq=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.service_ids, self.check_ids = Spellings(self.instances), Spellings(self.owners)
+
+    @property
+    def is_external(self) -> bool:
+        """True for a node without an agent. Only agents may have IDs that differ in case alone."""
+        return self.view.health is None
 
     def joined(self) -> NodeView:
         """Return the node with its instances."""
@@ -53,8 +64,10 @@ class NodeRecord:
         if old is not new:
             for state in old:
                 del self.owners[state.id]
+                self.check_ids.remove(state.id)
             for state in new:
                 self.owners[state.id] = owner
+                self.check_ids.add(state.id)
 
 
 def own_checks(row: NodeView | Instance | None) -> tuple[CheckState, ...]:

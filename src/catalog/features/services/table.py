@@ -4,11 +4,12 @@ Instances are stored as they are read: node, service and checks in one immutable
 returns what is there, and a write rebuilds the few instances that it concerns. Triggers see two
 kinds of rows: a `NodeView` without instances, and an `Instance`.
 
-Three rules are the same as in Consul:
+Four rules are the same as in Consul:
 
 * A change sets the index of the changed value, and of all instances that include it.
 * A write without an effect changes no index, so that it can be repeated without waking readers.
 * Each service with instances has its own index, so that readers wake for their service only.
+* Names and IDs are found in any case. The values of `BY_SERVICE` and `BY_NODE` are in lower case.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from catalog.features.services.records import (
     with_check,
 )
 from catalog.features.services.sharing import Sharing
+from catalog.features.services.spellings import Spellings
 from catalog.features.services.values import (
     CheckState,
     Instance,
@@ -37,7 +39,7 @@ from catalog.features.services.values import (
     View,
 )
 from catalog.store.changes import ChangeLog
-from catalog.store.content import ALL, Edit, Group, Indexes, net_changes, rebased
+from catalog.store.content import ALL, Edit, Group, Indexes, Topic, net_changes, rebased
 
 if TYPE_CHECKING:
     from catalog import Store
@@ -67,43 +69,53 @@ class ServiceTable(Content[Instance]):
         super().__init__(db, table)
         self.records: dict[str, NodeRecord] = {}
         """The nodes by name. Only the methods of this class change them."""
+        self.node_names = Spellings(self.records)
         self._by_name: dict[str, dict[tuple[str, str], Instance]] = {}
+        """The instances by the name of their service in lower case."""
         self._service_indexes: Indexes[str] = Indexes()
         self._node_indexes: Indexes[str] = Indexes()
         self._summary_indexes = dict.fromkeys(SUMMARIES, 0)
         self._changes: ChangeLog[Instance] = ChangeLog()
         self._views: dict[tuple[str, bool], View] = {}
         """Results of `view`, until the service changes."""
-        self._tags: dict[str, tuple[str, ...]] = {}
-        """The tags of each service, until it changes."""
+        self._tags: dict[str, dict[str, tuple[str, ...]]] = {}
+        """The tags of each service by the spellings of its name, until it changes."""
         self._sharing: Sharing | None = None
 
     # Reads.
 
     def view(self, name: str, *, healthy: bool = False) -> View:
         """Return the instances of a service: the same object until it changes."""
-        self.depend(BY_SERVICE, name)
-        view = self._views.get((name, healthy))
+        lower = name.lower()
+        self.depend(BY_SERVICE, lower)
+        view = self._views.get((lower, healthy))
         if view is None:
-            instances = self._by_name.get(name, {})
+            instances = self._by_name.get(lower, {})
             ordered = tuple(instances[key] for key in sorted(instances))
-            view = View(self._service_indexes.of(name), name, ordered).select(healthy=healthy)
+            view = View(self._service_indexes.of(lower), name, ordered).select(healthy=healthy)
             if instances:  # unknown names must not fill the memory
-                self._views[name, healthy] = view
-        return view
+                self._views[lower, healthy] = view
+        return view if view.name == name else View(view.index, name, view.instances)
+
+    def names(self) -> list[str]:
+        """Return the names of all services, sorted; of several spellings, the first."""
+        self.depend(*DEFINITIONS)
+        return sorted(min(self._tags_of(name)) for name in self._by_name)
 
     def tags(self, node_meta: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
-        """Return all services on nodes with this metadata, sorted, with their tags."""
+        """Return each spelling of the services on nodes with this metadata, sorted, with tags."""
         self.depend(*DEFINITIONS)
         if not node_meta:
-            return {name: self._tags_of(name) for name in sorted(self._by_name)}
+            return dict(
+                sorted(one for name in self._by_name for one in self._tags_of(name).items())
+            )
         self.depend(*NODES)
-        found = {}
-        for name, instances in sorted(self._by_name.items()):
-            here = [one for one in instances.values() if has_meta(one.node, node_meta)]
-            if here:
-                found[name] = tags_of(here)
-        return found
+        instances = (one for named in self._by_name.values() for one in named.values())
+        return tags_of(one for one in instances if has_meta(one.node, node_meta))
+
+    def find(self, node: str) -> NodeRecord | None:
+        """Return the record of a node, for commands."""
+        return self.records.get(node) or self.records.get(self.node_names.of(node))
 
     def nodes(self, *, instances: bool = True) -> tuple[NodeView, ...]:
         """Return all nodes, sorted by name, with or without their instances."""
@@ -124,12 +136,12 @@ class ServiceTable(Content[Instance]):
     def instance(self, node: str, service_id: str) -> Instance | None:
         """Return one instance."""
         record = self._read(node)
-        return None if record is None else record.instances.get(service_id)
+        return None if record is None else record.instances.get(record.service_ids.of(service_id))
 
     def check(self, node: str, check_id: str) -> NodeCheck | None:
         """Return one check."""
         record = self._read(node)
-        return None if record is None else record.check(check_id)
+        return None if record is None else record.check(record.check_ids.of(check_id))
 
     def checks(self, status: Status | None) -> list[NodeCheck]:
         """Return all checks with a status, sorted by node and ID; `None`: any status."""
@@ -143,10 +155,10 @@ class ServiceTable(Content[Instance]):
         return list(filter(None, found))
 
     def _read(self, node: str) -> NodeRecord | None:
-        self.depend(BY_NODE, node)
-        return self.records.get(node)
+        self.depend(BY_NODE, node.lower())
+        return self.find(node)
 
-    def _tags_of(self, name: str) -> tuple[str, ...]:
+    def _tags_of(self, name: str) -> dict[str, tuple[str, ...]]:
         if name not in self._tags:
             self._tags[name] = tags_of(self._by_name[name].values())
         return self._tags[name]
@@ -204,8 +216,10 @@ class ServiceTable(Content[Instance]):
             self._replace_instance(key, old, new)
         elif new is None:
             del self.records[key]
+            self.node_names.remove(key)
         else:
             record = self.records.setdefault(key, NodeRecord(new))
+            self.node_names.add(key)
             record.view = new
             record.replace_checks(NODE, own_checks(old), own_checks(new))
 
@@ -215,13 +229,15 @@ class ServiceTable(Content[Instance]):
         record, service_id = self.records[key[0]], key[1]
         record.replace_checks(service_id, own_checks(old), own_checks(new))
         if old is not None:
-            name = old.service.name
+            name = old.service.name.lower()
+            record.service_ids.remove(service_id)
             del record.instances[service_id], self._by_name[name][key]
             if not self._by_name[name]:
                 del self._by_name[name]
             self._forget_results(name)
         if new is not None:
-            name = new.service.name
+            name = new.service.name.lower()
+            record.service_ids.add(service_id)
             record.instances[service_id] = self._by_name.setdefault(name, {})[key] = new
             self._forget_results(name)
 
@@ -242,14 +258,15 @@ class ServiceTable(Content[Instance]):
         groups: dict[Group, None] = {}
         for key, (old, new) in net_changes(edits).items():
             if isinstance(key, str):
-                groups[NODES] = groups[BY_NODE, key] = None
+                groups[NODES] = groups[BY_NODE, key.lower()] = None
                 continue
-            groups[BY_NODE, key[0]] = None
+            groups[BY_NODE, key[0].lower()] = None
             if (old and old.service) is not (new and new.service):
                 groups[DEFINITIONS] = None
             for change in _changes_of(old, new, index):
-                self._changes.record(change.row.service.name, change)
-                groups[BY_SERVICE, change.row.service.name] = None
+                name = change.row.service.name.lower()
+                self._changes.record(name, change)
+                groups[BY_SERVICE, name] = None
         for _, old, new in edits:
             for status in _touched_statuses(old, new):
                 groups[ANY_STATUS] = groups[STATUSES[status]] = None
@@ -258,7 +275,7 @@ class ServiceTable(Content[Instance]):
                 self._service_indexes.changed(name, index, exists=name in self._by_name)
                 self._forget_results(name)  # a command may have read it, with the earlier index
             elif kind == BY_NODE:
-                self._node_indexes.changed(name, index, exists=name in self.records)
+                self._node_indexes.changed(name, index, exists=self.find(name) is not None)
             else:
                 self._summary_indexes[kind, name] = index
         return groups
@@ -266,9 +283,9 @@ class ServiceTable(Content[Instance]):
     def index_of(self, index: str = "", value: str = "") -> int:
         """See `Content.index_of`."""
         if index == BY_SERVICE:
-            return self._service_indexes.of(value)
+            return self._service_indexes.of(value.lower())
         if index == BY_NODE:
-            return self._node_indexes.of(value)
+            return self._node_indexes.of(value.lower())
         return self._summary_indexes.get((index, value), self.index)
 
     def where(self, index: str, value: str) -> tuple[Instance, ...]:
@@ -285,7 +302,7 @@ class ServiceTable(Content[Instance]):
         """See `Content.changes`; only the changes by service are remembered."""
         if after >= self.index_of(index, value):
             return ()  # without changes, the length of the log does not matter
-        return self._changes.since(value, after) if index == BY_SERVICE else None
+        return self._changes.since(value.lower(), after) if index == BY_SERVICE else None
 
     def snapshot(self) -> tuple[ServicesHead, Iterable[NodeRow]]:
         """Return one part for each node."""
@@ -296,14 +313,17 @@ class ServiceTable(Content[Instance]):
             tuple(self._summary_indexes.items()),
         )
         nodes = [
-            (record.joined(), self._node_indexes.of(name))
+            (record.joined(), self._node_indexes.of(name.lower()))
             for name, record in sorted(self.records.items())
         ]
         return head, (NodeRow.of(view, index) for view, index in nodes)
 
     def restore_head(self, head: ServicesHead) -> None:
         """See `Content.restore_head`."""
-        self._service_indexes = Indexes(head.service_extinction, dict(head.service_indexes))
+        # Earlier releases had one index for each spelling of a name; the highest one counts.
+        rising = sorted(head.service_indexes, key=lambda pair: pair[1])
+        by_name = {name.lower(): index for name, index in rising}
+        self._service_indexes = Indexes(head.service_extinction, by_name)
         self._node_indexes = Indexes(head.node_extinction)
         self._summary_indexes.update(head.summary_indexes)
         self._sharing = Sharing(self.db[self.table].records)
@@ -313,7 +333,8 @@ class ServiceTable(Content[Instance]):
         assert self._sharing is not None, "the head comes first"
         view = part.view
         self._replace(view.node.name, None, view)
-        self._node_indexes.by_name[view.node.name] = part.index
+        name, indexes = view.node.name.lower(), self._node_indexes.by_name
+        indexes[name] = max(part.index, indexes.get(name, 0))
         for row in part.instances:
             instance = self._sharing.instance(view, row)
             self._replace_instance(instance.key, None, instance)
@@ -332,7 +353,7 @@ class ServiceTable(Content[Instance]):
             record.view = rebased(record.view, index)
             for service_id, old in record.instances.items():
                 new = record.instances[service_id] = rebased(old, index)
-                self._by_name[new.service.name][new.key] = new
+                self._by_name[new.service.name.lower()][new.key] = new
         return self
 
 
@@ -344,7 +365,13 @@ def _watch_needs(index: str, value: str) -> tuple[Need, ...]:
     return services, Need("node", READ, below=True)
 
 
-SERVICE_TABLE: Final[BaseTable[Instance, ServiceTable]] = BaseTable(
+class _CaselessTable(BaseTable[Instance, ServiceTable]):
+    def topic(self, index: str = "", value: str = "") -> Topic:
+        """See `BaseTable.topic`."""
+        return super().topic(index, value.lower())
+
+
+SERVICE_TABLE: Final[BaseTable[Instance, ServiceTable]] = _CaselessTable(
     "services", Instance, "key", ServiceTable, watch_needs=_watch_needs
 )
 
@@ -354,16 +381,19 @@ def has_meta(one: Node | Service, wanted: Mapping[str, str]) -> bool:
     return wanted.items() <= one.meta.items()
 
 
-def tags_of(instances: Iterable[Instance]) -> tuple[str, ...]:
-    """Return the tags of these instances, sorted and without repetitions."""
-    return tuple(sorted({tag for one in instances for tag in one.service.tags}))
+def tags_of(instances: Iterable[Instance]) -> dict[str, tuple[str, ...]]:
+    """Return the services of these instances with their tags, sorted and without repetitions."""
+    found: dict[str, set[str]] = {}
+    for one in instances:
+        found.setdefault(one.service.name, set()).update(one.service.tags)
+    return {name: tuple(sorted(found[name])) for name in sorted(found)}
 
 
 def _changes_of(
     old: Instance | None, new: Instance | None, index: int
 ) -> Iterator[RowChange[Instance]]:
     """Yield the changes of an instance in one entry; a new name moves it to another service."""
-    if old is not None and new is not None and old.service.name == new.service.name:
+    if old is not None and new is not None and old.service.name.lower() == new.service.name.lower():
         yield RowChange(index, ChangeKind.UPDATED, new)
         return
     if old is not None:

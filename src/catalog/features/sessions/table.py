@@ -24,6 +24,7 @@ from catalog import (
     Refuse,
     Request,
     Table,
+    evolve_unchecked,
     request,
 )
 from catalog.features.services.checks import Status
@@ -52,7 +53,7 @@ SESSION_TABLE: Final = Table(
     Session,
     "id",
     {
-        "node": lambda session: [session.node],
+        "node": lambda session: [session.node.lower()],
         "check": lambda session: [_check_key(session.node, one) for one in session.checks],
     },
     watch_needs=lambda _index, _value: (),  # each session hides itself
@@ -66,13 +67,14 @@ def _end_with_node_or_check(
     if old is None:
         return
     sessions, node = db[SESSION_TABLE], old.node.name
-    if new is None and db[SERVICE_TABLE].bare_node(node) is None:
-        groups = [("node", node)]
+    if new is None and node not in db[SERVICE_TABLE].records:
+        groups = [("node", node.lower())]
     else:
         groups = [("check", _check_key(node, one)) for one in _lost_checks(old, new)]
     for group in groups:
         for session in sessions.where(*group):
-            sessions.delete(session.id)
+            if session.node == node:
+                sessions.delete(session.id)
 
 
 def _lost_checks(old: NodeView | Instance, new: NodeView | Instance | None) -> list[str]:
@@ -123,11 +125,11 @@ class CreateSession(Command[None]):
                 f"random",
                 Refusal.ID_TAKEN,
             )
-        db[SESSION_TABLE].put(session)
+        db[SESSION_TABLE].put(evolve_unchecked(session, node=record.view.node.name))
 
-    def needs(self, _db: Store) -> Iterable[Need]:
+    def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
-        return (Need("session", WRITE, self.session.node),)
+        return (Need("session", WRITE, db[SERVICE_TABLE].node_names.of(self.session.node)),)
 
 
 @frozen
@@ -164,7 +166,7 @@ class Sessions(Query[tuple[Session, ...]]):
     def run(self, db: Store) -> tuple[Session, ...]:
         """See `Query.run`."""
         table = db[SESSION_TABLE]
-        return table.where("node", self.node) if self.node else table.all()
+        return table.where("node", self.node.lower()) if self.node else table.all()
 
 
 @request(needs=FILTERED)

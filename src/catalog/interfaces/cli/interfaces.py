@@ -75,10 +75,13 @@ class Interfaces:
             log.warning("%s", warning)
         binds = [one for one in (self.http, self.https and f"https://{self.https}") if one]
         try:
-            if binds:
-                await _start_http(agent, binds, self, config, nursery)
+            dns = None
             if self.dns:
-                await _start_dns(agent, self.dns, self.dns_settings, config.datacenter, nursery)
+                dns = await _start_dns(
+                    agent, self.dns, self.dns_settings, config.datacenter, nursery
+                )
+            if binds:
+                await _start_http(agent, binds, self, config, dns, nursery=nursery)
         except StartError as error:
             raise Failure(sentence(error), NO_START) from None
 
@@ -93,6 +96,8 @@ async def _start_http(
     binds: list[str],
     interfaces: Interfaces,
     config: catalog.AgentConfig,
+    dns_address: tuple[str, int] | None,
+    *,
     nursery: trio.Nursery,
 ) -> None:
     from catalog.interfaces.http.app import build_app  # noqa: PLC0415 - an extra
@@ -106,6 +111,7 @@ async def _start_http(
         config.acl.default_policy,
         ui=interfaces.ui,
         dns_domain=interfaces.dns_settings.domain,
+        dns_address=dns_address,
     )
     serve = partial(serve_http, settings=interfaces.http_settings)
     address = await nursery.start(serve, build_app(site), *binds)
@@ -120,11 +126,12 @@ async def _start_dns(
     settings: DnsSettings,
     datacenter: str,
     nursery: trio.Nursery,
-) -> None:
+) -> tuple[str, int]:
     from catalog.interfaces.dns.server import serve_dns  # noqa: PLC0415 - an extra
 
     serve = partial(serve_dns, datacenter=datacenter, settings=settings)
-    await nursery.start(serve, agent.for_dns, bind)
+    address: tuple[str, int] = await nursery.start(serve, agent.for_dns, bind)
+    return address
 
 
 def _http_warnings(acl: AccessConfig, bind: str | None, *, tls: bool) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -11,6 +12,7 @@ from attrs import evolve
 from starlette.responses import Response
 
 from catalog.errors import NotRegistered
+from catalog.features.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -23,7 +25,7 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.services.checks import Status, worst
+from catalog.features.services.checks import Status
 from catalog.features.services.values import Service
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -37,7 +39,8 @@ from catalog.limits import INTERVAL_SECONDS_MIN
 
 MISSING_SERVICE: Final = "Missing service ID"
 MISSING_CHECK: Final = "Missing check ID"
-HEALTH_STATUS: Final = {Status.PASSING: 200, Status.WARNING: 429, Status.CRITICAL: 503}
+HEALTH_STATUS: Final = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
+"""The status of the response for each state of health, from the best to the worst."""
 UPDATES: Final = {status.value: status for status in Status}
 
 
@@ -52,7 +55,7 @@ async def services(call: Call) -> Response:
 
 
 def _service_json(call: Call, one: Service) -> Json:
-    return service(one) | {"Datacenter": call.site.datacenter}
+    return service(one, agent=True) | {"Datacenter": call.site.datacenter}
 
 
 async def one_service(call: Call) -> Response:
@@ -205,10 +208,14 @@ async def _report(call: Call, status: Status, note: str) -> Response:
 
 async def health_by_id(call: Call) -> Response:
     """Return the health of one service, also as the status of the response."""
-    status, entry = await _health(call, await _service(call))
-    if call.text("format") == "text":
-        return Response(status.value, HEALTH_STATUS[status], media_type="text/plain")
-    return call.json(entry, status=HEALTH_STATUS[status])
+    service_id = call.part("service", missing=MISSING_SERVICE)
+    found = await call.ask(LocalService(service_id))
+    if found is None:
+        unknown = {"AggregatedStatus": Status.CRITICAL.value, "Service": None, "Checks": None}
+        return _text_or_json(call, 404, f"ServiceId {service_id} not found", unknown)
+    entry = await _health(call, found)
+    status = entry["AggregatedStatus"]
+    return _text_or_json(call, HEALTH_STATUS[status], status, entry)
 
 
 async def health_by_name(call: Call) -> Response:
@@ -216,25 +223,35 @@ async def health_by_name(call: Call) -> Response:
     name = call.part("service", missing="Missing service name")
     found = [one for one in await call.ask(LocalServices()) if one.name == name]
     if not found:
-        text = call.text("format") == "text"
-        body = Status.CRITICAL.value if text else "[]"
-        return Response(body, 404, media_type="text/plain" if text else "application/json")
+        return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
     entries = [await _health(call, one) for one in found]
-    status = worst(one for one, _ in entries)
-    if call.text("format") == "text":
-        return Response(status.value, HEALTH_STATUS[status], media_type="text/plain")
-    return call.json([entry for _, entry in entries], status=HEALTH_STATUS[status])
+    status = _worst(one["AggregatedStatus"] for one in entries)
+    return _text_or_json(call, HEALTH_STATUS[status], status, entries)
 
 
-async def _health(call: Call, of: Service) -> tuple[Status, Json]:
+def _text_or_json(call: Call, status: int, text: str, body: object) -> Response:
+    accepted = call.request.headers.get("accept", "")
+    if call.text("format") == "text" or accepted.startswith("text/plain"):
+        return Response(text, status, media_type="text/plain")
+    return call.json(body, status=status)
+
+
+async def _health(call: Call, of: Service) -> Json:
     found = [
         one
         for one in await call.ask(LocalChecks())
         if one.service is None or one.service.id == of.id
     ]
-    status = worst(one.state.status for one in found)
-    return status, {
-        "AggregatedStatus": status.value,
+    maintenance = (NODE_MAINTENANCE, SERVICE_MAINTENANCE + of.id)
+    states = (one.state for one in found)
+    return {
+        "AggregatedStatus": _worst(
+            "maintenance" if state.id in maintenance else state.status.value for state in states
+        ),
         "Service": _service_json(call, of),
         "Checks": [_check_json(call, one) for one in found],
     }
+
+
+def _worst(statuses: Iterable[str]) -> str:
+    return max(statuses, key=list(HEALTH_STATUS).index, default=Status.PASSING.value)

@@ -25,7 +25,7 @@ from catalog.config import PORT, PORT_WAN
 from catalog.config.addresses import parse_address
 from catalog.errors import ConfigError
 from catalog.interfaces.filters import ANY_KEY
-from catalog.interfaces.http.endpoint import Call
+from catalog.interfaces.http.endpoint import Call, Site
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import filter_of
 from catalog.interfaces.http.responses import empty
@@ -84,6 +84,10 @@ def _member(one: Member) -> dict[str, Any]:
             "role": "consul" if server else "node",
             "dc": one.datacenter,
             "port": str(port),
+            "id": one.node_id,
+            "build": f"{CONSUL_VERSION}:",
+            "segment": "",
+            "vsn": "2",
         },
         "Status": STATUS[one.health],
         **PROTOCOL,
@@ -107,7 +111,11 @@ async def self_(call: Call) -> Response:
                 "Version": CONSUL_VERSION,
                 "BuildDate": "",
             },
-            "DebugConfig": {"SerfAdvertiseAddrLAN": address, "RPCAdvertiseAddr": address},
+            "DebugConfig": {
+                "SerfAdvertiseAddrLAN": address,
+                "RPCAdvertiseAddr": address,
+                **_dns(call.site),
+            },
             "Coord": {},
             "Member": _member(me),
             "Stats": _statistics(info, await leader_address(call)),
@@ -115,6 +123,15 @@ async def self_(call: Call) -> Response:
             "xDS": {},
         }
     )
+
+
+def _dns(site: Site) -> dict[str, Any]:
+    address = site.dns_address
+    return {
+        "DNSPort": address[1] if address else -1,
+        "DNSAddrs": [f"{kind}://{format_address(address)}" for kind in ("tcp", "udp") if address],
+        "DNSDomain": f"{site.dns_domain.rstrip('.')}.",
+    }
 
 
 def _statistics(info: AgentInfo, leader: str) -> dict[str, Any]:

@@ -159,7 +159,7 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "acl/replication": {"GET": acl_tokens.replication},
     "acl/{rest:path}": dict.fromkeys(("GET", "PUT", "POST", "DELETE"), acl_tokens.login),
     "agent/token/{kind}": {"PUT": acl_tokens.set_agent_token},
-    "connect/intentions": {"GET": intentions.listing},
+    "connect/intentions": {"GET": intentions.listing, "POST": intentions.create},
     "connect/intentions/exact": {
         "GET": intentions.get,
         "PUT": intentions.put,
@@ -167,6 +167,11 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     },
     "connect/intentions/match": {"GET": intentions.match},
     "connect/intentions/check": {"GET": intentions.check},
+    "connect/intentions/{id}": {
+        "GET": intentions.get_by_id,
+        "PUT": intentions.put_by_id,
+        "DELETE": intentions.delete_by_id,
+    },
     "internal/acl/authorize": {"POST": acl_tokens.authorize},
     # Additions to Consul's API.
     "overview": {"GET": monitoring.overview},

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from attrs import evolve
 from starlette.responses import Response
 
-from catalog import Command, Transaction
+from catalog import Command, Consistency, Transaction
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -35,6 +36,8 @@ from catalog.interfaces.http.to_json import (
     node_services,
 )
 from catalog.wan.requests import Datacenters
+
+ID_PREFIX: Final = re.compile(r"(?:[0-9a-f]{2}-?){1,16}", re.IGNORECASE)
 
 
 async def register(call: Call) -> Response:
@@ -162,7 +165,8 @@ async def services_of_node(call: Call) -> Response:
 
 async def _node_with_services(call: Call, *, by_id: bool) -> Response:
     passes = filter_of(call, SERVICE_FIELDS)
-    view, headers = await read(call, GetNode(call.part("node", missing="Missing node name")))
+    name = await _name_of(call, call.part("node", missing="Missing node name"))
+    view, headers = await read(call, GetNode(name))
     if view is None:
         return call.json(None if by_id else {"Node": None, "Services": []}, headers=headers)
     described, found = node_services(view)
@@ -170,6 +174,18 @@ async def _node_with_services(call: Call, *, by_id: bool) -> Response:
     if by_id:
         listed = {one["ID"]: one for one in listed}
     return call.json({"Node": described, "Services": listed}, headers=headers)
+
+
+async def _name_of(call: Call, text: str) -> str:
+    """Return the name of the node that has this name, or else the only one whose ID begins so."""
+    if not ID_PREFIX.fullmatch(text):
+        return text
+    consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
+    if (await call.ask(GetNode(text, consistency=consistency))).value is not None:
+        return text
+    views = (await call.ask(Nodes(instances=False, consistency=consistency))).value
+    names = [one.node.name for one in views if one.node.id.lower().startswith(text.lower())]
+    return names[0] if len(names) == 1 else text
 
 
 async def none(call: Call) -> Response:

@@ -47,6 +47,8 @@ class Site:
     ui: bool = False
     """True if the web page is served."""
     dns_domain: str = "consul"
+    dns_address: tuple[str, int] | None = None
+    """The host and port of the DNS interface, if there is one."""
 
 
 @frozen

@@ -9,9 +9,11 @@ from __future__ import annotations
 import json
 from typing import Final
 from urllib.parse import quote, unquote
+from uuid import NAMESPACE_URL, uuid5
 
 from starlette.responses import Response
 
+from catalog import Refusal
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.values import KeyValue
@@ -45,6 +47,55 @@ async def get(call: Call) -> Response:
 async def delete(call: Call) -> Response:
     """Delete an intention."""
     return call.json(await write(call, DeleteKey(_key(*_pair(call)))))
+
+
+async def create(call: Call) -> Response:
+    """Create an intention by the older call, which names it by an ID."""
+    key, value = _entry(await read_fields(call.request))
+    if not await write(call, PutKey(key, value, cas=0), no=[Refusal.CONFLICT]):
+        raise HttpError(500, f"duplicate intention found: its ID is {_id(key)}")
+    return call.json({"ID": _id(key)})
+
+
+async def get_by_id(call: Call) -> Response:
+    """Return an intention."""
+    found, headers = await _find(call)
+    return call.json(_json(found), headers=headers)
+
+
+async def put_by_id(call: Call) -> Response:
+    """Change an intention, except for its source and destination."""
+    key, value = _entry(await read_fields(call.request))
+    if (await _find(call))[0].key != key:
+        raise HttpError(400, "the source and destination cannot change: create another intention")
+    await write(call, PutKey(key, value))
+    return call.json({"ID": _id(key)})
+
+
+async def delete_by_id(call: Call) -> Response:
+    """Delete an intention."""
+    found, _ = await _find(call)
+    return call.json(await write(call, DeleteKey(found.key)))
+
+
+async def _find(call: Call) -> tuple[KeyValue, dict[str, str]]:
+    entries, headers = await read(call, Items(PREFIX))
+    for entry in entries:
+        if _id(entry.key) == call.request.path_params["id"]:
+            return entry, headers
+    raise HttpError(404, "Intention not found")
+
+
+def _entry(fields: Fields) -> tuple[str, bytes]:
+    """Return the key and value for the body of an older call."""
+    source, destination = fields.text("SourceName"), fields.text("DestinationName")
+    if not (source and destination):
+        raise HttpError(400, "SourceName and DestinationName are required")
+    return _key(destination, source), json.dumps(_content(fields)).encode()
+
+
+def _id(key: str) -> str:
+    return str(uuid5(NAMESPACE_URL, key))
 
 
 async def listing(call: Call) -> Response:
@@ -100,7 +151,10 @@ def _json(entry: KeyValue) -> Json:
     except (ValueError, RecursionError, HttpError):
         content = {"Action": "deny", "Description": f"the key {entry.key} is invalid", "Meta": {}}
     return {
+        "ID": _id(entry.key),
+        "SourceNS": "default",
         "SourceName": source,
+        "DestinationNS": "default",
         "DestinationName": destination,
         "SourceType": "consul",
         **content,

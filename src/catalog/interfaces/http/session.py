@@ -15,7 +15,7 @@ from catalog.features.sessions.table import (
     RenewSession,
     Sessions,
 )
-from catalog.features.sessions.values import Behaviour, Session
+from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, Session
 from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -53,7 +53,8 @@ def _settings(fields: Fields) -> dict[str, Any]:
         settings["behaviour"] = Behaviour(behaviour)
     delay = fields.duration("LockDelay")
     if delay is not None:
-        settings["lock_delay"] = delay if delay * 1e9 >= SECONDS_BELOW else delay * 1e9
+        delay = delay if delay * 1e9 >= SECONDS_BELOW else delay * 1e9
+        settings["lock_delay"] = min(delay, LOCK_DELAY_SECONDS_MAX)
     if "Checks" in fields or "NodeChecks" in fields:
         both = fields.texts("NodeChecks") + fields.texts("Checks")
         settings["node_checks"] = tuple(dict.fromkeys(both))

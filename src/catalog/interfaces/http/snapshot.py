@@ -1,9 +1,7 @@
-"""Snapshots of the whole registry: `/v1/snapshot`, compressed with gzip as Consul's are."""
+"""Snapshots of the whole registry: `/v1/snapshot`, in an archive of the same form as Consul's."""
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final
 
@@ -15,7 +13,7 @@ from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import empty, read_headers
-from catalog.snapshots import GZIP_BITS, index_of, restore, save
+from catalog.snapshots import archived, index_of, restore, save
 
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
 """Size of an uploaded snapshot. It is checked in memory."""
@@ -27,18 +25,10 @@ async def get(call: Call) -> Response:
     parts = save(call.catalog)
     first = await anext(parts)  # errors up to here still become a status
     return StreamingResponse(
-        _compressed(first, parts),
+        archived(first, parts),
         headers=read_headers(index=index_of(first)),
         media_type="application/x-gzip",
     )
-
-
-async def _compressed(first: bytes, rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    packer = zlib.compressobj(wbits=GZIP_BITS)
-    yield packer.compress(first)
-    async for part in rest:
-        yield packer.compress(part)
-    yield packer.flush()
 
 
 async def put(call: Call) -> Response:

@@ -12,6 +12,8 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Mapping
+from functools import lru_cache
+from ipaddress import ip_address
 from typing import Any, Final
 
 from catalog.features.coordinates.values import Coordinate
@@ -33,6 +35,8 @@ from catalog.interfaces.http.durations import format_duration, nanoseconds
 
 Json = dict[str, Any]
 
+ADDRESSES_MAX: Final = 16_384
+"""The number of addresses whose IP version is remembered."""
 CONSUL_VERSION: Final = "1.22.0"
 """The version of Consul whose API this interface follows. Clients choose by it what they send."""
 NO_PROXY: Final = {"Mode": "", "MeshGateway": {}, "Expose": {}}
@@ -127,8 +131,8 @@ SERVICE_FIELDS: Final = {
 }
 
 
-def service(one: Service) -> Json:
-    """Return a service as its agent has it, without what is empty."""
+def service(one: Service, *, agent: bool = False) -> Json:
+    """Return a service without what is empty; `agent`: it is registered with an agent."""
     found: Json = {"Kind": one.kind} if one.kind else {}
     found |= {
         "ID": one.id,
@@ -142,12 +146,23 @@ def service(one: Service) -> Json:
     }
     if one.replication != RAFT:  # Consul has no such field
         found["Replication"] = one.replication
-    if one.tagged_addresses:
-        found["TaggedAddresses"] = {
-            tag: {"Address": other.address, "Port": other.port}
-            for tag, other in one.tagged_addresses.items()
-        }
+    own = {"Address": one.address, "Port": one.port}
+    tagged = dict.fromkeys(_default_tags(one.address) if agent else (), own)
+    for tag, other in one.tagged_addresses.items():
+        tagged[tag] = {"Address": other.address, "Port": other.port}
+    if tagged:
+        found["TaggedAddresses"] = tagged
     return found | _extensions(one.extensions)
+
+
+@lru_cache(maxsize=ADDRESSES_MAX)
+def _default_tags(address: str) -> tuple[str, ...]:
+    """Return the tagged addresses that Consul's agent adds to a service with an IP address."""
+    try:
+        version = ip_address(address).version
+    except ValueError:
+        return ()
+    return f"lan_ipv{version}", f"wan_ipv{version}"
 
 
 def node_service(one: Instance) -> Json:
@@ -155,7 +170,7 @@ def node_service(one: Instance) -> Json:
     return {
         "Proxy": NO_PROXY,
         "Connect": {},
-        **service(one.service),
+        **service(one.service, agent=one.node_health is not None),
         "CreateIndex": one.service.create_index,
         "ModifyIndex": one.service.modify_index,
     }

@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -65,6 +66,7 @@ async def commit(call: Call) -> Response:
         )
     if not operations:
         return call.json({"Results": None, "Errors": None})
+    _check_size(operations)
     names = await _names_by_id(call, operations)
     steps: list[Command[Any]] = []
     invalid: dict[int, str] = {}
@@ -74,9 +76,6 @@ async def commit(call: Call) -> Response:
         except (HttpError, ValueError, TypeError) as error:
             steps.append(NEVER)
             invalid[at] = str(error)
-    size = sum(len(step.value) for step in steps if isinstance(step, PutKey | Acquire | Release))
-    if size > VALUE_BYTES_MAX:
-        raise HttpError(413, f"The values have {size} bytes together, max size: {VALUE_BYTES_MAX}")
     applied = await apply(call, Transaction(steps))
     if not applied.ok:
         return call.json({"Results": None, "Errors": _errors(steps, applied, invalid)}, status=409)
@@ -85,7 +84,22 @@ async def commit(call: Call) -> Response:
         for step, part in zip(steps, applied.parts, strict=True)
         for result in _results(step, part.values)
     ]
-    return call.json({"Results": results or None, "Errors": None})
+    reads_only = all(step.reads_only for step in steps)
+    return call.json({"Results": results if results or reads_only else None, "Errors": None})
+
+
+def _check_size(operations: tuple[Fields, ...]) -> None:
+    """Refuse large values in the words by which OpenTofu and Vault know that they must be split."""
+    size = 0
+    for operation in operations:
+        with suppress(HttpError):  # it becomes the error of this operation
+            size += len(operation.object("KV").text("Value").rstrip("=")) * 3 // 4
+    if size > VALUE_BYTES_MAX:
+        raise HttpError(
+            413,
+            f"Value exceeds the limit: the values ({size} bytes together) are too large, "
+            f"max size: {VALUE_BYTES_MAX} bytes; nothing was written",
+        )
 
 
 def _errors(
@@ -104,7 +118,7 @@ def _errors(
 
 def _results(step: Command[Any], values: tuple[Any, ...]) -> list[to_json.Json]:
     """Return the results of one operation; Consul has none for those that delete something."""
-    if isinstance(step, ReadKey) and not values:
+    if isinstance(step, ReadKey) and not step.required and not values:
         return [{"KV": to_json.key_value(KeyValue(step.key, b""))}]
     return [_result(value, with_value=isinstance(step, READS)) for value in values]
 
@@ -169,6 +183,8 @@ def _kv(verb: str, fields: Fields) -> Command[Any] | None:
         case "get-tree":
             return ReadTree(key)
         case "check-index":
+            if not fields.number("Index"):  # to `ExpectIndex`, 0 would mean that it is absent
+                raise HttpError(400, f"failed to check index: key {key!r} does not have index 0")
             return ExpectIndex(key, fields.number("Index"))
         case "check-session":
             return ExpectHolder(key, _session_of(fields))

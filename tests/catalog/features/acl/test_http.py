@@ -325,3 +325,24 @@ async def test_a_reader_of_tokens_is_denied_an_update(web, agent, make_token):
     """It used to get an error about the hidden secret instead (seed 7 of the model test)."""
     secret = await make_token(agent, {"acl": "read"})
     assert 403 == (await web.put(f"acl/token/{ANONYMOUS}?token={secret}")).status_code
+
+
+async def test_a_transaction_invents_no_value_for_a_hidden_key(web, root):
+    """As in Consul 1.7.3, `get` leaves it out, and `get-or-empty` is refused."""
+    await root.put("kv/hidden", content=b"1")
+
+    left_out = await web.put("txn", json=[{"KV": {"Verb": "get", "Key": "hidden"}}])
+    refused = await web.put("txn", json=[{"KV": {"Verb": "get-or-empty", "Key": "hidden"}}])
+
+    assert (200, []) == (left_out.status_code, left_out.json()["Results"])
+    assert (409, None) == (refused.status_code, refused.json()["Results"])
+
+
+async def test_another_spelling_of_a_node_gives_no_permission(agent, web, root, make_token):
+    """The rules for the name under which the node is stored count."""
+    await put(root, "catalog/register", Node="Host1", Address="127.0.0.2")
+    headers = {"X-Consul-Token": await make_token(agent, {"node": {"host1": {"policy": "write"}}})}
+
+    answer = await web.put("catalog/deregister", json={"Node": "host1"}, headers=headers)
+
+    assert 403 == answer.status_code

@@ -197,7 +197,7 @@ def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, capl
 
 
 def test_replicas_do_not_parse_a_policy(monkeypatch):
-    """One without the HCL parser, or with another version of it, would get another state."""
+    """One with another version of the parser would get another state."""
     command = SetPolicy(Policy(str(uuid4()), "p", 'operator = "read"'))
     monkeypatch.delattr("catalog.features.acl.values.parse_rules")
     assert command.policy.rules

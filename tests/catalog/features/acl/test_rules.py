@@ -68,3 +68,33 @@ def test_no_name_is_dropped_or_changed(name):
     """A lost rule that denies would grant access."""
     rule = Rule("key", Access.DENY, name)
     assert (rule,) == parse_rules(str(rule))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'key_prefix "app/" {\n  policy = "read",\n}',
+        'key_prefix "app/" { policy = "read", intentions = "read" }',
+        'key_prefix { "app/" { policy = "read" } }',
+        'key_prefix = { "app/" = { policy = "read" } }',
+        '"key_prefix" "app/" { "policy" = "read" }',
+        '/* c */ // d\nkey_prefix "app/" { policy = "read" },',
+        'KEY_PREFIX "app/" { Policy = "READ" } operator = "" key {}',
+        r'key_prefix "\x61pp\057" { policy = "read" }',
+        'key_prefix "app/" { policy = "read" sentinel { code = <<EOF\nx\nEOF\n } }',
+        '{"key_prefix": [{"app/": [{"policy": "read"}]}]}',
+        '{"key_prefix": {}, "key_prefix": {"app/": {"policy": "read",},},}',
+    ],
+)
+def test_each_spelling_that_consul_accepts_means_the_same(text):
+    """Consul reads the first version of HCL; these forms come from a comparison with 1.7.3."""
+    assert (Rule("key", Access.READ, "app/", prefix=True),) == parse_rules(text)
+
+
+@pytest.mark.parametrize(
+    "text", ["a " * 999, "a = [{" * 999, r'key "\q" {}', '"' + "${" * 999], ids=len
+)
+def test_a_hostile_text_is_only_a_mistake(text):
+    """Neither the depth of the stack nor the time depends much on the input."""
+    with pytest.raises(RulesError, match="not valid HCL"):
+        parse_rules(text)

@@ -1,0 +1,148 @@
+"""A reader for the first version of HCL, in which Consul's policies are written, and for JSON.
+
+Both become the same tree, as do all spellings of a block: `a "b" { c = "d" }`,
+`a = { b = { c = "d" } }` and `{"a": [{"b": [{"c": "d"}]}]}`. A name may occur several times.
+Commas between settings are optional. Policies have no use for numbers, so they are not read.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+from attrs import frozen
+
+DEPTH_MAX: Final = 16
+"""The number of levels of blocks and lists."""
+
+TOKEN: Final = re.compile(
+    r"""(?P<space> \s+ | (?:\#|//)[^\n]* | /\*.*?\*/ )
+      | (?P<text> "(?: \$\{[^{}\n]*+\} | \\. | [^"\\\n] )*+" )
+      | <<-?(?P<end>\w+)\r?\n (?P<document>.*?) ^[ \t]*(?P=end)\r?$
+      | (?P<word> [^\W\d][\w.-]* )
+      | (?P<sign> [{}\[\]=:,] )""",
+    re.VERBOSE | re.DOTALL | re.MULTILINE,
+)
+ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|[0-3][0-7]{2}|u\w{4}|U\w{8}|.)")
+LETTERS: Final = dict(zip(b'abfnrtv\\"', b'\a\b\f\n\r\t\v\\"', strict=True))
+"""The byte for which each letter stands after a backslash."""
+
+Value: TypeAlias = "str | tuple[Setting, ...]"
+
+
+@frozen
+class Setting:
+    """A name with a text, or with a block of further settings."""
+
+    name: str
+    value: Value
+    line: int
+
+
+@frozen
+class _Token:
+    kind: str
+    """`text`, `word`, `end`, or the sign itself."""
+    value: str
+    line: int
+
+
+def read_settings(text: str) -> tuple[Setting, ...]:
+    """Return the settings in a text; raise `ValueError` with the line of a mistake."""
+    return _Reader(text).read()
+
+
+class _Reader:
+    """Reads by recursive descent."""
+
+    def __init__(self, text: str) -> None:
+        self._is_json = text.lstrip().startswith("{")
+        self._tokens = self._split(text)
+        self._next = next(self._tokens)
+
+    def read(self) -> tuple[Setting, ...]:
+        if not self._is_json:
+            return self._block("end", depth=0)
+        self._take("{")
+        settings = self._block("}", depth=0)
+        self._take("end")
+        return settings
+
+    def _block(self, closing: str, depth: int) -> tuple[Setting, ...]:
+        settings = []
+        while not self._skip(closing):
+            settings.append(self._setting(depth))
+            self._skip(",")
+        return tuple(settings)
+
+    def _setting(self, depth: int) -> Setting:
+        name = self._take("text", "word")
+        if depth > DEPTH_MAX:
+            raise self._mistake(name.line, "too many levels")
+        if self._skip(":" if self._is_json else "=") or self._next.kind == "{":
+            return Setting(name.value, self._value(depth + 1), name.line)
+        return Setting(name.value, (self._setting(depth + 1),), name.line)
+
+    def _value(self, depth: int) -> Value:
+        first = self._take("text", "{", "[")
+        if first.kind == "text":
+            return first.value
+        if first.kind == "{":
+            return self._block("}", depth)
+        settings: list[Setting] = []  # a list of blocks is the same as one block
+        while not self._skip("]"):
+            self._take("{")
+            settings += self._block("}", depth)
+            self._skip(",")
+        return tuple(settings)
+
+    def _skip(self, kind: str) -> bool:
+        return self._next.kind == kind and bool(self._take(kind))
+
+    def _take(self, *kinds: str) -> _Token:
+        token = self._next
+        if token.kind not in kinds:
+            found = "end" if token.kind == "end" else repr(token.value[:40])
+            raise self._mistake(token.line, f"unexpected {found}")
+        self._next = next(self._tokens, token)
+        return token
+
+    def _split(self, text: str) -> Iterator[_Token]:
+        at, line = 0, 1
+        while at < len(text):
+            found = TOKEN.match(text, at)
+            if found is None:
+                raise self._mistake(line, f"unexpected {text[at : at + 10]!r}")
+            if found["text"]:
+                yield _Token("text", self._unquoted(found[0], line), line)
+            elif found["end"]:
+                yield _Token("text", found["document"], line)
+            elif not found["space"]:
+                yield _Token(found["sign"] or "word", found[0], line)
+            at, line = found.end(), line + found[0].count("\n")
+        yield _Token("end", "", line)
+
+    def _unquoted(self, quoted: str, line: int) -> str:
+        try:
+            if self._is_json:
+                return str(json.loads(quoted))
+            text = ESCAPE.sub(_unescaped, quoted[1:-1].encode()).decode(errors="surrogatepass")
+            # Texts that were written by a JSON encoder have pairs of surrogates.
+            return text.encode("utf-16", "surrogatepass").decode("utf-16")
+        except (KeyError, ValueError, OverflowError):
+            raise self._mistake(line, f"invalid escape in {quoted[:40]}") from None
+
+    def _mistake(self, line: int, what: str) -> ValueError:
+        language = "JSON" if self._is_json else "HCL"
+        return ValueError(f"line {line}: the rules are not valid {language}: {what}")
+
+
+def _unescaped(escape: re.Match[bytes]) -> bytes:
+    code = escape[1]
+    if len(code) == 1:
+        return bytes([LETTERS[code[0]]])
+    if code.startswith((b"u", b"U")):
+        return chr(int(code[1:], 16)).encode(errors="surrogatepass")
+    return bytes([int(code[1:], 16) if code.startswith(b"x") else int(code, 8)])
