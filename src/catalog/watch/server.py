@@ -81,7 +81,7 @@ class Subscriptions:
     @answers(Watch)
     async def watch(self, request: Watch) -> WatchUpdate:
         """Return the changes that a subscriber does not have, after waiting for some."""
-        begun, replica, topic = trio.current_time(), self._replica, request.topic
+        begun, replica, topic = trio.current_time(), self._replica, self._topic_of(request)
         await replica.prepare_subscriber(new=request.after is None)
         with trio.move_on_after(request.wait):
             while not self._delta(topic, request.after).size:
@@ -172,12 +172,15 @@ class Subscriptions:
             raise Busy(f"this client has {SUBSCRIPTIONS_MAX} subscriptions; close some of them")
         mark = partial(client.mark, number)
         urgent = request.wait <= INTERVAL_SECONDS_MIN
-        db = self._replica.store
-        table = db.tables.get(request.table)  # an unknown one fails when it is read
-        topic = request.topic if table is None else table.topic(request.index, request.value)
+        topic = self._topic_of(request)
         client.cursors[number] = Cursor(topic, request.after, urgent, mark)
-        db.attach(topic, mark)
+        self._replica.store.attach(topic, mark)
         mark()
+
+    def _topic_of(self, request: Watch) -> Topic:
+        """Return the topic as its table spells it; an unknown table fails when it is read."""
+        table = self._replica.store.tables.get(request.table)
+        return request.topic if table is None else table.topic(request.index, request.value)
 
     def _remove(self, client: Subscriber, number: int) -> None:
         client.changed.pop(number, None)

@@ -47,11 +47,11 @@ class MergedOverview:
 
     async def _merged(self, report: OverviewReport, request: Overview) -> OverviewReport:
         may_read = (await self._guard.caller(request)).may_read
-        services = {one.name: one for one in report.services}
+        services = {one.name.lower(): one for one in report.services}
         for name, instances in self._view.by_name.items():
             shown = [one for one in instances.values() if may_read("node", one.node.name)]
             if shown and may_read("service", name):
-                summary = summarize(name, shown)
+                summary = summarize(min(one.service.name for one in shown), shown)
                 services[name] = _sum(services[name], summary) if name in services else summary
         version = f"{report.version}.{self._index}"
         return failing_first(evolve(report, version=version, services=tuple(services.values())))

@@ -60,7 +60,11 @@ async def test_all_fields_of_a_service_are_returned(web):
         "Meta": {"K": "v"},
         "Port": 80,
         "Address": "10.0.0.1",
-        "TaggedAddresses": {"lan": {"Address": "10.0.0.2", "Port": 81}},
+        "TaggedAddresses": {
+            "lan": {"Address": "10.0.0.2", "Port": 81},
+            "lan_ipv4": {"Address": "10.0.0.1", "Port": 80},
+            "wan_ipv4": {"Address": "10.0.0.1", "Port": 80},
+        },
         "Weights": {"Passing": 5, "Warning": 2},
         "EnableTagOverride": True,
         "Datacenter": "dc1",

@@ -84,7 +84,7 @@ async def test_a_session_is_renewed_until_it_is_destroyed(web):
     assert [] == (await web.get(f"session/info/{session}")).json()
 
 
-INVALID = [{"TTL": "soon"}, {"Behavior": "explode"}, {"LockDelay": "5m"}, [1]]
+INVALID = [{"TTL": "soon"}, {"Behavior": "explode"}, {"LockDelay": "soon"}, [1]]
 
 
 async def test_an_invalid_session_is_refused(web):
