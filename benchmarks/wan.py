@@ -27,9 +27,8 @@ from catalog.config.addresses import parse_address
 from catalog.features.queries import Failover, PreparedQuery, QueryService, SetQuery
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
-from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.processes import Supervisor
-from catalog.interfaces.demo.relay import Relay
+from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"

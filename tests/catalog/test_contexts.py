@@ -8,13 +8,13 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.contexts import DEREGISTER_SECONDS, ContextManagers
+from catalog.api import DEREGISTER_SECONDS, Catalog
 from catalog.errors import Indeterminate, NoLeader
 from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
 
 
-class Agent(ContextManagers):
+class Agent(Catalog):
     """Records its requests, and fails on demand."""
 
     def __init__(self, nursery: trio.Nursery) -> None:

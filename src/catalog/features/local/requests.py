@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from attrs import field, frozen
 from attrs.validators import instance_of
@@ -67,11 +67,6 @@ def _needs_to_read(request: LocalService, node: RunningNode) -> tuple[Need, ...]
     return (Need("service", READ, name),) if name else ()
 
 
-CHANGE_SERVICE: Final = _needs_of_service
-CHANGE_CHECK: Final = _needs_of_check
-REMOVE_SERVICE: Final = partial(_needs_of_service, remove=True)
-
-
 @request(Answerer.AGENT, needs=_needs_to_register)
 @frozen
 class Register(Request[int]):
@@ -87,7 +82,7 @@ class Register(Request[int]):
     the service belongs to no owner afterwards."""
 
 
-@request(Answerer.AGENT, needs=CHANGE_SERVICE, repeatable=False)
+@request(Answerer.AGENT, needs=_needs_of_service, repeatable=False)
 @frozen
 class Hold(Request[None]):
     """Show that an owner of a service is alive. It lasts until its sender or its connection ends.
@@ -105,7 +100,7 @@ class Hold(Request[None]):
         return inf
 
 
-@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@request(Answerer.AGENT, needs=_needs_of_service)
 @frozen
 class Drain(Request[int]):
     """Start or stop draining a service: it serves its present clients and gets no new ones."""
@@ -114,7 +109,7 @@ class Drain(Request[int]):
     terminating: bool = field(default=True, validator=instance_of(bool))
 
 
-@request(Answerer.AGENT, needs=REMOVE_SERVICE)
+@request(Answerer.AGENT, needs=partial(_needs_of_service, remove=True))
 @frozen
 class Deregister(Request[int]):
     """Remove a service from the agent's node."""
@@ -124,7 +119,7 @@ class Deregister(Request[int]):
     """See `Register.owner`."""
 
 
-@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@request(Answerer.AGENT, needs=_needs_of_service)
 @frozen
 class Heartbeat(Request[None]):
     """Report a status to all TTL checks of a service on the agent's node."""
@@ -134,7 +129,7 @@ class Heartbeat(Request[None]):
     output: str = field(default="", converter=clip, validator=check_text)
 
 
-@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@request(Answerer.AGENT, needs=_needs_of_service)
 @frozen
 class RegisterLocalCheck(Request[int]):
     """Register a check of the agent's node, or of a service that is registered there."""
@@ -145,7 +140,7 @@ class RegisterLocalCheck(Request[int]):
     """Empty: the node."""
 
 
-@request(Answerer.AGENT, needs=CHANGE_CHECK)
+@request(Answerer.AGENT, needs=_needs_of_check)
 @frozen
 class DeregisterLocalCheck(Request[int]):
     """Remove a check from the agent's node."""
@@ -153,7 +148,7 @@ class DeregisterLocalCheck(Request[int]):
     check_id: str = field(validator=check_name)
 
 
-@request(Answerer.AGENT, needs=CHANGE_CHECK)
+@request(Answerer.AGENT, needs=_needs_of_check)
 @frozen
 class Report(Request[None]):
     """Report a status to one TTL check on the agent's node."""
@@ -163,7 +158,7 @@ class Report(Request[None]):
     output: str = field(default="", converter=clip, validator=check_text)
 
 
-@request(Answerer.AGENT, needs=CHANGE_SERVICE)
+@request(Answerer.AGENT, needs=_needs_of_service)
 @frozen
 class Maintain(Request[int]):
     """Start or end the maintenance of a service, or of the whole node."""

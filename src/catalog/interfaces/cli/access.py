@@ -359,6 +359,4 @@ def _show_rules(resolved: ResolvedToken, via: Local) -> None:
 
 
 async def _change(client: catalog.Catalog, command: AccessCommand) -> None:
-    applied = await client.ask(ChangeAccess(command))
-    if not applied.ok:
-        raise catalog.Refused(applied)
+    (await client.ask(ChangeAccess(command))).result()  # raises a refusal

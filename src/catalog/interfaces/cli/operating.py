@@ -12,7 +12,6 @@ import trio
 from cyclopts import App, Parameter
 
 import catalog
-from catalog import Write
 from catalog.cluster.operator import GetAutopilotConfig, Peers, RemovePeer, TransferLeadership
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 from catalog.cluster.settings import SetAutopilotConfig
@@ -87,9 +86,7 @@ async def autopilot(*changes: str, via: Anywhere = ANYWHERE) -> None:
                 rules = change_rules(rules, "\n".join(changes))
             except ValueError as error:
                 raise Failure(sentence(error), USAGE) from None
-            applied = await client.ask(Write(SetAutopilotConfig(rules, cas=found.modify_index)))
-            if not applied.ok:  # another operator changed them a moment ago
-                raise catalog.Refused(applied)
+            await client.do(SetAutopilotConfig(rules, cas=found.modify_index))
     via.show(attrs.asdict(rules), Table(("name", "value"), list(attrs.asdict(rules).items())))
 
 

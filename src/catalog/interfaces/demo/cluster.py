@@ -41,11 +41,6 @@ class AgentProcess:
         """True if the agent was started and not killed."""
         return self.child is not None and not self.child.killed
 
-    def kill(self) -> None:
-        """End it with SIGKILL."""
-        assert self.child is not None
-        self.child.kill()
-
 
 @define(eq=False)
 class Cluster:
@@ -111,7 +106,8 @@ class Cluster:
 
     def kill(self, agent: AgentProcess) -> None:
         """End an agent with SIGKILL."""
-        agent.kill()
+        assert agent.child is not None
+        agent.child.kill()
         if agent.name in self.scene.servers:
             self.scene.servers[agent.name].role = "killed"
 

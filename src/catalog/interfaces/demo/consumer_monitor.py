@@ -8,7 +8,7 @@ from typing import Any
 import trio
 from attrs import define, field
 
-from catalog.interfaces.demo.processes import Child
+from catalog.interfaces.demo.processes import Child, Supervisor
 from catalog.interfaces.demo.scene import ConsumerReport, Scene
 
 RATE_SECONDS = 0.5
@@ -17,7 +17,7 @@ RATE_SECONDS = 0.5
 
 @define(eq=False)
 class ConsumerMonitor:
-    """The consumer's reported state, kept up to date by `listen`."""
+    """The consumer's reported state, kept up to date after `start`."""
 
     report: ConsumerReport
     _news: trio.Event = field(factory=trio.Event)
@@ -28,8 +28,14 @@ class ConsumerMonitor:
         """The healthy providers on its list."""
         return frozenset(self.report.providers)
 
-    async def listen(self, consumer: Child) -> None:
-        """Read what the consumer prints, until it ends."""
+    def start(self, supervisor: Supervisor, nursery: trio.Nursery, *arguments: str) -> None:
+        """Start the consumer, and read what it prints until it ends."""
+        module = "catalog.interfaces.demo.consumer"
+        nursery.start_soon(
+            self._listen, supervisor.start("consumer", module, *arguments, piped=True)
+        )
+
+    async def _listen(self, consumer: Child) -> None:
         async for line in consumer.lines():
             self.take(json.loads(line), now=trio.current_time())
             self._news.set()

@@ -7,7 +7,6 @@ import os
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
-from typing import Protocol
 
 import trio
 from attrs import define
@@ -19,29 +18,19 @@ STATE_SECONDS = 2.0
 """The interval between status lines while nothing happens."""
 
 
-class Display(Protocol):
-    """Something that shows a scene."""
+class Display:
+    """Something that shows a scene. This base class shows nothing, for `--json`."""
 
     def paint(self, scene: Scene) -> None:
         """Show the current state; called a few times a second."""
 
     def open(self) -> AbstractContextManager[object]:
-        """Take the terminal for as long as the demo runs."""
-
-
-class Nothing:
-    """Shows nothing: for `--json`."""
-
-    def paint(self, scene: Scene) -> None:
-        """Do nothing."""
-
-    def open(self) -> AbstractContextManager[object]:
-        """Do nothing, because this display needs no terminal."""
+        """Take the terminal, if the display needs it, for as long as the demo runs."""
         return nullcontext()
 
 
 @define
-class Lines:
+class Lines(Display):
     """Prints a line for each event, and a status line periodically."""
 
     shown: int = 0
@@ -58,10 +47,6 @@ class Lines:
         if scene.elapsed > self.stated + STATE_SECONDS and scene.acknowledged:
             self.stated = scene.elapsed
             self._say(self.stated, state_of(scene))
-
-    def open(self) -> AbstractContextManager[object]:
-        """Do nothing, because this display needs no terminal."""
-        return nullcontext()
 
     def _say(self, at: float, text: str) -> None:
         sys.stdout.write(f"{at:6.1f} s  {text}\n")
@@ -81,7 +66,7 @@ def state_of(scene: Scene) -> str:
 def choose(*, quiet: bool) -> Display:
     """Return the display that fits standard output."""
     if quiet:
-        return Nothing()
+        return Display()
     paintable = sys.stdout.isatty() and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
     if paintable and importlib.util.find_spec("rich") is not None:
         from catalog.interfaces.demo.panel import Panel  # noqa: PLC0415 - needs rich, an extra

@@ -12,6 +12,7 @@ from rich.progress_bar import ProgressBar
 from rich.table import Table
 from rich.text import Text
 
+from catalog.interfaces.demo.display import Display
 from catalog.interfaces.demo.scene import Moment, Scene
 
 ROLE_STYLES = {
@@ -31,7 +32,7 @@ OTHER_LINES = 8
 TIMELINE_LINES_MIN = 4
 
 
-class Panel:
+class Panel(Display):
     """Paints the scene in place; the last painting stays on the screen."""
 
     def __init__(self, console: Console | None = None) -> None:

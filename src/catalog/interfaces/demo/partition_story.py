@@ -11,9 +11,8 @@ import trio
 from attrs import define, field
 
 import catalog
-from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.processes import Supervisor
-from catalog.interfaces.demo.relay import Relay
+from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.site import free_port
 
@@ -96,10 +95,7 @@ class PartitionStory:
     ) -> float | None:
         """Wait until the agents of each group find the group's instances; return the seconds."""
         wait = partial(self._wait_found, groups, exactly=exactly)
-        took = await self.scene.within(STEP_SECONDS, wait, f"expected that {text}")
-        if took is not None:
-            self.scene.tell(f"{text}, after {took:.2f} s", "good")
-        return took
+        return await self.scene.within(STEP_SECONDS, wait, f"expected that {text}", f"{text},")
 
     async def _wait_found(self, groups: Iterable[Iterable[str]], *, exactly: bool) -> None:
         for group in groups:

@@ -12,23 +12,47 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from random import Random
 
 import trio
 from attrs import define, field
 
 from catalog.config.addresses import parse_address
-from catalog.interfaces.demo.link import Link, Transit
 from quorumkit.addresses import Address, format_address
 from rumor.trio.ports import SocketPort, open_sockets
 
 DATAGRAMS_MAX = 10_000
-"""The limit on datagrams in transit, over all links."""
+"""The limit on datagrams in transit, over all links; further ones are dropped."""
 CHUNKS_MAX = 64
 """The limit on chunks in transit in one direction of a connection; then the sender waits."""
 CONNECTIONS_MAX = 1000
 """The limit on connections to one server; further ones are closed."""
 RESEND_SECONDS = 0.2
 """The retransmission timeout; this is TCP's minimum in Linux."""
+
+
+@define
+class Link:
+    """One direction between two data centres; it may be changed at any time."""
+
+    delay: float = 0.0
+    """The one-way delay in seconds."""
+    jitter: float = 0.0
+    """The maximum random extra delay in seconds, which can reorder datagrams."""
+    loss: float = 0.0
+    """The share of packets that never arrive."""
+    random: Random = field(factory=Random, repr=False)
+    cut: bool = False
+
+    def passes(self) -> bool:
+        """Decide whether a packet that is sent now will arrive."""
+        return not self.cut and self.random.random() >= self.loss
+
+    def latency(self) -> float:
+        """Draw how many seconds a packet takes."""
+        return self.delay + self.jitter * self.random.random()
+
+
 INSIDE = Link()
 """Within a data centre nothing is delayed or lost."""
 
@@ -68,11 +92,8 @@ class Relay:
     """The links by source and destination data centre."""
     gates: dict[str, Gate] = field(factory=dict)
     """The gates by their server's own host."""
-    _transit: Transit[tuple[Gate, Gate, bytes]] = field(factory=lambda: Transit(DATAGRAMS_MAX))
-    _nap: trio.CancelScope = field(factory=trio.CancelScope)
-
-    def __attrs_post_init__(self) -> None:
-        self.nursery.start_soon(self._deliver)
+    _in_transit: int = 0
+    """The number of datagrams that have not arrived yet."""
 
     async def publish(self, datacenter: str, address: str) -> str:
         """Return a public address that the relay forwards to the server's own.
@@ -116,17 +137,14 @@ class Relay:
     def _send(self, sender: Gate, receiver: Gate, data: bytes) -> None:
         sender.count(receiver, data)
         link = self._link(sender, receiver)
-        if link.passes():
-            arrival = trio.current_time() + link.latency()
-            self._transit.put((sender, receiver, data), arrival=arrival)
-            self._nap.deadline = self._transit.deadline
+        if link.passes() and self._in_transit < DATAGRAMS_MAX:
+            self._in_transit += 1
+            self.nursery.start_soon(self._deliver, sender, receiver, data, link.latency())
 
-    async def _deliver(self) -> None:
-        while True:
-            with trio.CancelScope(deadline=self._transit.deadline) as self._nap:
-                await trio.sleep_forever()
-            for sender, receiver, data in self._transit.take(trio.current_time()):
-                sender.port.send_nowait(data, receiver.server)
+    async def _deliver(self, sender: Gate, receiver: Gate, data: bytes, seconds: float) -> None:
+        await trio.sleep(seconds)
+        self._in_transit -= 1
+        sender.port.send_nowait(data, receiver.server)
 
     # Connections.
 

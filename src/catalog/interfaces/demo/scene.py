@@ -156,12 +156,18 @@ class Scene:
             self.fail(failure)
 
     async def within(
-        self, seconds: float, wait: Callable[[], Awaitable[object]], failure: str
+        self, seconds: float, wait: Callable[[], Awaitable[object]], failure: str, success: str = ""
     ) -> float | None:
-        """Wait within a limit; return how long it took, or note the failure and return None."""
+        """Wait within a limit; return how long it took, or note the failure and return None.
+
+        The text `success`, if there is one, is added to the timeline with that duration.
+        """
         began = trio.current_time()
         with trio.move_on_after(seconds):
             await wait()
-            return trio.current_time() - began
+            took = trio.current_time() - began
+            if success:
+                self.tell(f"{success} after {took:.2f} s", "good")
+            return took
         self.fail(f"{failure} within {seconds:.0f} s")
         return None

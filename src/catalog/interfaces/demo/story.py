@@ -98,15 +98,8 @@ class Story:
                 name, "catalog.interfaces.demo.provider", "--agent", agent.address, "--name", name
             )
             self.providers[name] = (agent, child)
-        consumer = cluster.supervisor.start(
-            "consumer",
-            "catalog.interfaces.demo.consumer",
-            "--agent",
-            followers[0].address,
-            piped=True,
-        )
         self.monitor = ConsumerMonitor(scene.consumer)
-        self.nursery.start_soon(self.monitor.listen, consumer)
+        self.monitor.start(cluster.supervisor, self.nursery, "--agent", followers[0].address)
         with trio.move_on_after(START_SECONDS):
             await self.monitor.wait_list(has=frozenset(self.providers))
             scene.tell(f"the consumer found {', '.join(self.providers)} and calls them", "good")
@@ -136,16 +129,12 @@ class Story:
         scene.tell(f"SIGKILL to the leader, {old.name}", "kill")
         self.cluster.kill(old)
         killed = trio.current_time()
-
-        async def write() -> None:
-            await self.ledger.wait_acknowledged(begun_after=killed)
-
-        failover = await scene.within(
-            RECOVER_SECONDS, write, "no write was acknowledged after the kill of the leader"
+        scene.summary.failover_s = await scene.within(
+            RECOVER_SECONDS,
+            lambda: self.ledger.wait_acknowledged(begun_after=killed),
+            "no write was acknowledged after the kill of the leader",
+            "the next write was acknowledged",
         )
-        if failover is not None:
-            scene.summary.failover_s = failover
-            scene.tell(f"the next write was acknowledged after {failover:.2f} s", "good")
 
         async def lead() -> None:
             scene.summary.leader_after = (await self.cluster.wait_leader()).name
@@ -185,10 +174,11 @@ class Story:
 
         killed = trio.current_time()
         unused = await self.scene.within(
-            limit, lambda: self.monitor.wait_unused(frozenset(names)), f"{who} still got calls"
+            limit,
+            lambda: self.monitor.wait_unused(frozenset(names)),
+            f"{who} still got calls",
+            f"the consumer stopped calling {who}",
         )
-        if unused is not None:
-            self.scene.tell(f"the consumer stopped calling {who} after {unused:.2f} s", "good")
         failure = f"{who} was killed and did not leave the consumer's list"
         if await self.scene.within(limit, gone, failure) is not None:
             took = trio.current_time() - killed
@@ -206,14 +196,12 @@ class Story:
             f"without it"
         )
         self.cluster.launch(old)
-        took = await scene.within(
+        scene.summary.catch_up_s = await scene.within(
             RECOVER_SECONDS,
             lambda: self.cluster.wait_applied(old, target),
             f"the restarted {old.name} did not catch up",
+            f"{old.name} caught up",
         )
-        if took is not None:
-            scene.summary.catch_up_s = took
-            scene.tell(f"{old.name} caught up after {took:.2f} s", "good")
 
     async def _check(self) -> None:
         await self.scene.within(
@@ -229,7 +217,6 @@ class Story:
     async def _check_writes(self) -> None:
         scene, old = self.scene, self.old_leader
         written = self.ledger.acknowledged
-        scene.summary.acknowledged_writes = len(written)
         other = next(one for one in self.cluster.servers.values() if one is not old)
         lost = await count_lost(written, other.address)
         scene.summary.lost_writes = lost

@@ -16,10 +16,9 @@ import catalog
 from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
-from catalog.interfaces.demo.link import Link
 from catalog.interfaces.demo.load import start_writers, stop_writers
 from catalog.interfaces.demo.processes import Supervisor
-from catalog.interfaces.demo.relay import Relay
+from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
 
@@ -124,15 +123,9 @@ class WanStory:
             for number in range(1, PROVIDERS + 1):
                 await place.offer(number)
         await here.site.publish(CONSUMER_HOST)
-        consumer = self.supervisor.start(
-            "consumer",
-            "catalog.interfaces.demo.consumer",
-            *("--agent", here.address),
-            *("--host", here.site.host(CONSUMER_HOST)),
-            piped=True,
-        )
+        host = here.site.host(CONSUMER_HOST)
         self.monitor = ConsumerMonitor(scene.consumer)
-        self.nursery.start_soon(self.monitor.listen, consumer)
+        self.monitor.start(self.supervisor, self.nursery, "--agent", here.address, "--host", host)
         with trio.move_on_after(START_SECONDS):
             for place in self.places:
                 await place.wait_offered()
@@ -167,12 +160,12 @@ class WanStory:
             await monitor.wait_unused(here.offers)
             await monitor.wait_calls(1)
 
-        took = await scene.within(
-            RECOVER_SECONDS, answered, f"no provider in {nearest.name} had answered the consumer"
+        scene.summary.wan_failover_s = await scene.within(
+            RECOVER_SECONDS,
+            answered,
+            f"no provider in {nearest.name} had answered the consumer",
+            f"{', '.join(nearest.providers)} answered",
         )
-        if took is not None:
-            scene.summary.wan_failover_s = took
-            scene.tell(f"{', '.join(nearest.providers)} answered after {took:.2f} s", "good")
         await scene.within(
             RECOVER_SECONDS,
             lambda: monitor.wait_list(has=nearest.offers, lacks=here.offers),
@@ -193,14 +186,12 @@ class WanStory:
         for number in range(1, PROVIDERS + 1):
             await here.offer(number)
         away = frozenset[str]().union(*(place.offers for place in others))
-        took = await scene.within(
+        scene.summary.wan_return_s = await scene.within(
             RECOVER_SECONDS,
             lambda: self.monitor.wait_list(has=here.offers, lacks=away),
             f"the consumer did not come back to {here.name}",
+            "the consumer came back to them",
         )
-        if took is not None:
-            scene.summary.wan_return_s = took
-            scene.tell(f"the consumer came back to them after {took:.2f} s", "good")
 
     async def _cut(self) -> None:
         scene = self.scene
@@ -244,12 +235,12 @@ class WanStory:
                 for reader, place in permutations(self.places, 2):
                     nursery.start_soon(read, reader, place)
 
-        took = await scene.within(
-            RECOVER_SECONDS, read_all, "the data centres could not read each other's writes"
+        scene.summary.wan_heal_s = await scene.within(
+            RECOVER_SECONDS,
+            read_all,
+            "the data centres could not read each other's writes",
+            "each had read the others' latest writes",
         )
-        if took is not None:
-            scene.summary.wan_heal_s = took
-            scene.tell(f"each had read the others' latest writes after {took:.2f} s", "good")
 
     def _set_cut(self, *, cut: bool) -> None:
         for link in self.relay.links.values():

@@ -10,8 +10,8 @@ import pytest
 import trio
 from attrs import evolve
 
+from catalog import api
 from catalog.cluster.requests import AgentInfo, Info, Role
-from catalog.contexts import ContextManagers
 from catalog.errors import Indeterminate, NoLeader, Refused, SessionLost
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status
@@ -26,7 +26,7 @@ from tests.catalog.stores import Registry
 JOIN = Batch((RegisterNode(Node("n", "10.0.0.1")), SetNodeHealth("n", Status.PASSING, "")))
 
 
-class Catalog(ContextManagers):
+class Catalog(api.Catalog):
     """A registry that answers after a moment, and does not end sessions by itself."""
 
     def __init__(self, write, nursery: trio.Nursery) -> None:

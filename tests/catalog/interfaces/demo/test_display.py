@@ -7,7 +7,7 @@ import io
 import pytest
 from rich.console import Console
 
-from catalog.interfaces.demo.display import Lines, Nothing, choose, showing
+from catalog.interfaces.demo.display import Lines, choose, showing
 from catalog.interfaces.demo.load import Ledger
 from catalog.interfaces.demo.panel import Panel
 from catalog.interfaces.demo.scene import Scene, ServerState
@@ -67,7 +67,6 @@ async def test_the_quiet_display_prints_nothing(
         scene.tell("the end")
 
     assert capsys.readouterr().out == ""
-    assert isinstance(choose(quiet=True), Nothing)
 
 
 @pytest.mark.parametrize("term", ["dumb", "unknown", ""])

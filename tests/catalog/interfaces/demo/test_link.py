@@ -1,11 +1,10 @@
-"""Tests of the simulated WAN link: loss, latency and capacity."""
+"""Tests of the simulated WAN link: loss and latency."""
 
 from __future__ import annotations
 
-from math import inf
 from random import Random
 
-from catalog.interfaces.demo.link import Link, Transit
+from catalog.interfaces.demo.relay import Link
 
 
 def test_a_link_loses_the_share_that_it_should() -> None:
@@ -25,26 +24,3 @@ def test_latency_is_the_delay_and_a_part_of_the_jitter() -> None:
 
     assert len(latencies) == 100
     assert 0.04 <= min(latencies) < max(latencies) <= 0.05
-
-
-def test_packets_are_ordered_by_arrival_time() -> None:
-    """Packets with the same arrival time keep the order in which they were sent."""
-    transit = Transit[str](room=10)
-    for thing, arrival in (("late", 3.0), ("a", 1.0), ("b", 1.0), ("early", 0.5)):
-        assert transit.put(thing, arrival=arrival)
-
-    assert transit.deadline == 0.5
-    assert transit.take(0.4) == []
-    assert transit.take(1.0) == ["early", "a", "b"]
-    assert transit.deadline == 3.0
-    assert transit.take(9.0) == ["late"]
-    assert transit.deadline == inf
-
-
-def test_a_full_queue_drops_packets() -> None:
-    """The queue is bounded, and says so."""
-    transit = Transit[int](room=2)
-
-    assert [True, True, False] == [transit.put(number, arrival=1.0) for number in range(3)]
-    assert transit.take(1.0) == [0, 1]
-    assert transit.put(3, arrival=2.0)

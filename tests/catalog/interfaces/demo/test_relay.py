@@ -9,8 +9,7 @@ import pytest
 import trio
 
 from catalog.config.addresses import parse_address
-from catalog.interfaces.demo.link import Link
-from catalog.interfaces.demo.relay import Relay
+from catalog.interfaces.demo.relay import Link, Relay
 from quorumkit.addresses import Address
 from rumor.trio.ports import SocketPort, open_sockets
 
@@ -75,6 +74,20 @@ async def test_a_datagram_comes_from_its_senders_gate(places: tuple[Place, Place
     assert (b"ping", here.gate) == heard
     assert (b"ack", there.gate) == await here.hear()
     assert trio.current_time() - began >= 2 * DELAY
+
+
+async def test_a_full_relay_drops_datagrams(
+    places: tuple[Place, Place], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The datagrams in transit are limited, and each one that arrives makes room."""
+    monkeypatch.setattr("catalog.interfaces.demo.relay.DATAGRAMS_MAX", 1)
+    here, there = places
+    here.port.send_nowait(b"first", there.gate)
+    here.port.send_nowait(b"dropped", there.gate)
+    assert (b"first", here.gate) == await there.hear()
+
+    here.port.send_nowait(b"later", there.gate)
+    assert (b"later", here.gate) == await there.hear()
 
 
 async def test_a_cut_loses_datagrams_until_it_is_healed(
