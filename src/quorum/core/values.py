@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+__all__ = ["value"]
+
 if TYPE_CHECKING:
     from attrs import frozen as value
 else:

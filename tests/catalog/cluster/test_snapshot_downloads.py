@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
@@ -21,7 +22,8 @@ def snapshots() -> Snapshots:
     """Return the snapshots of server s1, whose state at index 7 is `DATA`."""
     store = SimpleNamespace(applied=7, snapshot=lambda: [DATA])
     server = SimpleNamespace(id="s1")
-    return Snapshots(SimpleNamespace(store=store, server=server, barrier=trio.lowlevel.checkpoint))
+    replica: Any = SimpleNamespace(store=store, server=server, barrier=trio.lowlevel.checkpoint)
+    return Snapshots(replica)
 
 
 async def test_the_chunks_form_the_snapshot():
