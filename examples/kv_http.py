@@ -6,6 +6,7 @@
     curl -X PUT -d green 10.0.0.1:8080/keys/color      any server will do
     curl 10.0.0.2:8080/keys/color
 
+It needs `pip install hypercorn starlette`.
 docs/operations.md operates it: upgrades, backups, lost disks, lost majorities.
 
 Prints:

@@ -115,6 +115,7 @@ from catalog.store.transactions import Transaction as Transaction
 from catalog.store.transactions import batches as batches
 from catalog.store.transactions import parts_of as parts_of
 from catalog.store.write import Write as Write
+from catalog.turns import take_turn as take_turn
 from catalog.unchecked import evolve_unchecked as evolve_unchecked
 from catalog.watch.feed import Delta as Delta
 from catalog.watch.multiplexer import Direct as Direct

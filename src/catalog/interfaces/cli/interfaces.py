@@ -22,6 +22,9 @@ from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
 
+HTTP_MODULES = ("starlette", "httptools", "msgspec")
+"""The modules of the extra `http`."""
+
 
 @frozen
 class Interfaces:
@@ -48,7 +51,7 @@ class Interfaces:
             if self.dns:
                 import_module("catalog.interfaces.dns.server")
         except ModuleNotFoundError as error:
-            extra = "http" if error.name in ("starlette", "hypercorn") else "dns"
+            extra = "http" if error.name in HTTP_MODULES else "dns"
             raise Failure(
                 f"--{extra} needs {error.name}, which is not installed: "
                 f"pip install 'quorumkit[{extra}]'",
@@ -88,7 +91,7 @@ class Interfaces:
 
 def has_http() -> bool:
     """Return whether the extra for the HTTP interface is installed."""
-    return all(map(find_spec, ("starlette", "hypercorn")))
+    return all(map(find_spec, HTTP_MODULES))
 
 
 async def _start_http(

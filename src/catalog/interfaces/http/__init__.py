@@ -2,7 +2,9 @@
 
 For every request:
 
-    server       connections: Hypercorn on trio, with limits and TLS
+    server       ports, TLS, and limits on the number of connections
+    connection   one connection: passes its requests to an ASGI app, with timeouts
+    parser       the requests in a connection's bytes, by httptools
     unix_socket  a socket with an owner and a mode
     guard        checks of `Host` and `Origin`, and the limits of `rate_limits`
     settings     the settings of all these
@@ -19,7 +21,6 @@ JSON:
     from_json    services, nodes and checks from such objects
     bodies       the bodies of requests, with keys in any case and limited sizes
     field_names  the fields that each object in a request may have
-    body_stream  the rest of a body that no handler reads
     durations    Go's notation of durations
     acl_json     tokens, policies and roles as JSON, and back
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from typing import Final
 
-from starlette.applications import Starlette
 from starlette.convertors import PathConvertor, register_url_convertor
-from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Route
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from catalog.interfaces.http import (
     acl_policies,
@@ -200,7 +200,7 @@ class WholePath(PathConvertor):
 register_url_convertor("whole_path", WholePath())
 
 
-def build_app(site: Site) -> Starlette:
+def build_app(site: Site) -> ASGIApp:
     """Return Consul's HTTP API in front of an agent."""
     routes = [
         Route(
@@ -212,24 +212,60 @@ def build_app(site: Site) -> Starlette:
     ]
     routes.append(Route("/", RedirectResponse("ui/") if site.ui else _greeting))
     routes += page_routes(enabled=site.ui)
-    app = Starlette(routes=routes, exception_handlers={HTTPException: _http, Exception: _bug})
-    app.router.redirect_slashes = False  # a slash at the end of a key belongs to it
-    return app
+    return Router(routes)
+
+
+class Router:
+    """An ASGI app that passes each request to the first route that matches its path."""
+
+    def __init__(self, routes: list[Route]) -> None:
+        self._sections: dict[str, list[Route]] = {}
+        for route in routes:
+            self._sections.setdefault(_section(route.path), []).append(route)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Respond to a request. After a bug that is status 500, and the server logs the error."""
+        if scope["type"] != "http":
+            await _without_request(scope, receive, send)
+            return
+        started = False
+
+        def note_start(message: Message) -> Awaitable[None]:
+            nonlocal started
+            started = True
+            return send(message)
+
+        try:
+            await self._find(scope)(scope, receive, note_start)
+        except Exception as error:
+            if not started:
+                text = f"internal error: {type(error).__name__}, see the log"
+                await error_response(HttpError(500, text))(scope, receive, send)
+            raise
+
+    def _find(self, scope: Scope) -> ASGIApp:
+        path = scope["path"].removeprefix(scope.get("root_path", ""))
+        for route in self._sections.get(_section(path), ()):
+            if match := route.path_regex.match(path):
+                scope["path_params"] = match.groupdict()
+                return route.handle
+        return error_response(HttpError(404, "Invalid URL path: not a recognized endpoint"))
+
+
+def _section(path: str) -> str:
+    """Return the word after `/v1/`; all other paths are in one section."""
+    return path.split("/", 3)[2] if path.startswith("/v1/") else ""
+
+
+async def _without_request(scope: Scope, receive: Receive, send: Send) -> None:
+    """Refuse a WebSocket, or confirm the start and the end of the server."""
+    if scope["type"] == "websocket":
+        await send({"type": "websocket.close"})
+        return
+    for _ in ("startup", "shutdown"):
+        await send({"type": (await receive())["type"] + ".complete"})
 
 
 async def _greeting(_: Request) -> Response:
     """Return 200 where Consul has its web pages, because health checks use this path."""
     return Response("Consul Agent: UI disabled.", media_type="text/plain")
-
-
-async def _http(_: Request, error: Exception) -> Response:
-    """Respond to unknown paths."""
-    assert isinstance(error, HTTPException)
-    return error_response(
-        HttpError(error.status_code, "Invalid URL path: not a recognized endpoint")
-    )
-
-
-async def _bug(_: Request, error: Exception) -> Response:
-    """Respond to a request that failed because of a bug; the server logs the exception."""
-    return error_response(HttpError(500, f"internal error: {type(error).__name__}, see the log"))

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from functools import lru_cache
 from random import Random
 from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 from attrs import evolve, field, frozen
+from starlette.datastructures import Headers, QueryParams
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
@@ -20,9 +22,14 @@ from starlette.types import Receive, Scope, Send
 from catalog import Catalog
 from catalog import Request as CatalogRequest
 from catalog.errors import CatalogError
-from catalog.interfaces.http.body_stream import BodyStream
 from catalog.interfaces.http.errors import HttpError, http_error_of
-from catalog.interfaces.http.options import Options, parse_bool, parse_number, read_options
+from catalog.interfaces.http.options import (
+    OPTION_HEADERS,
+    Options,
+    parse_bool,
+    parse_number,
+    read_options,
+)
 from catalog.interfaces.http.responses import empty, error_response, json_response
 
 log = logging.getLogger("catalog")
@@ -31,6 +38,8 @@ T = TypeVar("T")
 
 CLIENT_CLOSED: Final = 499
 """Status of a request whose client disconnected; no client receives it."""
+PARSED_MAX: Final = 128
+"""Query strings whose parameters and options are kept, because clients repeat them."""
 
 
 @frozen
@@ -58,11 +67,12 @@ class Call:
     site: Site
     request: Request
     options: Options
+    params: QueryParams
 
     @property
     def is_blocking(self) -> bool:
         """Return whether the response may take minutes, because the client waits for a change."""
-        return self.request.method == "GET" and bool(self.options.index or self.text("hash"))
+        return bool(self.options.index or self.has("hash")) and self.request.method == "GET"
 
     @property
     def datacenter(self) -> str:
@@ -96,15 +106,15 @@ class Call:
 
     def has(self, name: str) -> bool:
         """Return whether the query string has a parameter, with or without a value."""
-        return name in self.request.query_params
+        return name in self.params
 
     def text(self, name: str) -> str:
         """Return a parameter of the query string, or an empty text."""
-        return self.request.query_params.get(name, "")
+        return self.params.get(name, "")
 
     def texts(self, name: str) -> tuple[str, ...]:
         """Return all values of a parameter that may be repeated."""
-        return tuple(self.request.query_params.getlist(name))
+        return tuple(self.params.getlist(name))
 
     def number(self, name: str) -> int | None:
         """Return a number of the query string; `None`: there is no such parameter.
@@ -118,7 +128,7 @@ class Call:
 
     def flag(self, name: str) -> bool:
         """Return whether a parameter is present without a value, or true in Go's spelling."""
-        text = self.request.query_params.get(name)
+        text = self.params.get(name)
         return text is not None and (not text or parse_bool(text, what=name))
 
     def json(
@@ -140,16 +150,14 @@ class Endpoint:
         self._local = local
         self._handlers = handlers
         self._allowed = ",".join(("OPTIONS", *handlers))
+        self._policy = (b"x-consul-default-acl-policy", site.default_policy.encode())
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Respond to a request."""
-        body = BodyStream(scope, receive)
-        response = await self._respond(Request(scope, body.receive))
-        response.headers["X-Consul-Default-ACL-Policy"] = self._site.default_policy
-        if not await body.finish():
-            response.headers["Connection"] = "close"
+        response = await self._respond(Request(scope, receive))
+        response.raw_headers.append(self._policy)
         log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status_code)
-        await response(scope, body.receive, send)
+        await response(scope, receive, send)
 
     async def _respond(self, request: Request) -> Response:
         handler = self._handlers.get(request.method)
@@ -164,8 +172,10 @@ class Endpoint:
 
 async def _handle(site: Site, handler: Handler, request: Request, *, local: bool) -> Response:
     try:
-        options = read_options(request.query_params, request.headers)
-        call = Call(site, request, evolve(options, datacenter=None) if local else options)
+        headers = tuple(
+            (name, text) for name, text in request.scope["headers"] if name in OPTION_HEADERS
+        )
+        call = Call(site, request, *_parse(request.scope["query_string"], headers, local=local))
         if call.is_blocking:
             return await _while_connected(handler, call)
         return await handler(call)
@@ -175,6 +185,15 @@ async def _handle(site: Site, handler: Handler, request: Request, *, local: bool
         return error_response(http_error_of(error))
     except ClientDisconnect:
         return empty(status=CLIENT_CLOSED)
+
+
+@lru_cache(maxsize=PARSED_MAX)
+def _parse(
+    query: bytes, headers: tuple[tuple[bytes, bytes], ...], *, local: bool
+) -> tuple[Options, QueryParams]:
+    params = QueryParams(query)
+    options = read_options(params, Headers(raw=list(headers)))
+    return evolve(options, datacenter=None) if local else options, params
 
 
 async def _while_connected(handler: Handler, call: Call) -> Response:

@@ -18,7 +18,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
-from catalog.interfaces.http.body_stream import BodyStream
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
 from catalog.interfaces.http.responses import error_response
@@ -108,6 +107,4 @@ class Guard:
         response = error_response(error)
         if isinstance(error, RateExceeded):
             response.headers["Retry-After"] = str(error.retry_after)
-        if not await BodyStream(scope, receive).finish():
-            response.headers["Connection"] = "close"
         await response(scope, receive, send)

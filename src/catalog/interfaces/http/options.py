@@ -24,6 +24,8 @@ NUMBER_MAX: Final = 2**64 - 1
 TRUE: Final = {"1", "t", "T", "true", "TRUE", "True"}
 FALSE: Final = {"0", "f", "F", "false", "FALSE", "False"}
 ENTERPRISE: Final = {"ns": "Namespaces", "partition": "Admin partitions"}
+OPTION_HEADERS: Final = {b"authorization", b"cache-control", b"x-consul-token"}
+"""The only headers that `read_options` gets."""
 
 
 @frozen

@@ -1,7 +1,6 @@
-"""The HTTP server: Hypercorn's connections on trio, with limits on their number and their time.
+"""The HTTP server: ports, TLS, and limits on the number of connections.
 
-One connection too many gets status 429. A client that sends nothing, or half a request, or that
-stops reading its response, is disconnected.
+One connection too many gets status 429.
 
 Stopping is immediate: all connections are closed, also those of blocking queries.
 """
@@ -13,23 +12,17 @@ import ssl
 from collections import Counter
 from contextlib import AsyncExitStack
 from functools import partial
-from math import inf
 from pathlib import Path
 from typing import Final
 
 import trio
-from hypercorn.app_wrappers import ASGIWrapper
-from hypercorn.config import Config
-from hypercorn.events import Closed, Event, RawData, Updated
-from hypercorn.trio.tcp_server import TCPServer
-from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import ConnectionState
-from starlette.applications import Starlette
+from starlette.types import ASGIApp
 
 from catalog import CALLER_ADDRESS
 from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.errors import StartError
+from catalog.interfaces.http.connection import Connection, DirectStream
 from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.interfaces.http.unix_socket import open_unix_listener
@@ -39,18 +32,10 @@ from quorumkit.listeners import open_tcp_listeners, plain_host
 
 log = logging.getLogger("catalog")
 
-HEADER_BYTES_MAX: Final = 32 * 1024
-"""Size of a request line with its headers: room for a long filter."""
-IDLE_SECONDS: Final = 75.0
-"""Time after which a connection without a request is closed."""
-SEND_BYTES: Final = 64 * 1024
-SEND_SECONDS_MAX: Final = 30.0
-"""Time that a client may take to read `SEND_BYTES` of a response."""
 HANDSHAKE_SECONDS_MAX: Final = 10.0
 HTTPS: Final = "https://"
 LOCAL: Final = "unix"
 """Stands for all clients that use a Unix socket."""
-SIZED: Final = b"\r\ncontent-length: "
 REFUSAL_SECONDS: Final = 1.0
 REFUSAL_TEXT: Final = (
     b"Your IP is issuing too many concurrent connections, please rate limit your calls\n"
@@ -61,72 +46,14 @@ REFUSAL: Final = (
 ) + REFUSAL_TEXT
 
 
-class Connection(TCPServer):
-    """One connection, with less work for each request than Hypercorn's own class.
-
-    Headers and body of a response are sent together. The idle time is a deadline that moves, and
-    not a new task for every request. A connection that the client closed ends at once.
-    """
-
-    _head = b""
-    """The headers of a response with a known length: its body follows immediately."""
-    _idle: trio.CancelScope
-
-    async def protocol_send(self, event: Event) -> None:
-        """See `TCPServer`."""
-        match event:
-            case RawData(data):
-                if not self._head and data.startswith(b"HTTP/1.1 ") and SIZED in data:
-                    self._head = data
-                    return
-                whole, self._head = self._head + data, b""
-                if whole:
-                    await self._send(whole)
-            case Updated(idle):
-                self._idle.deadline = trio.current_time() + IDLE_SECONDS if idle else inf
-            case _:
-                await super().protocol_send(event)
-
-    async def _send(self, data: bytes) -> None:
-        """Send data, and close the connection if the client does not read it."""
-        async with self.send_lock:
-            try:
-                for start in range(0, len(data), SEND_BYTES):
-                    with trio.fail_after(SEND_SECONDS_MAX):
-                        await self.stream.send_all(data[start : start + SEND_BYTES])
-            except trio.TooSlowError:
-                log.info("http: a client does not read its response; its connection is closed")
-                await trio.aclose_forcefully(self.stream)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
-                pass
-            else:
-                return
-        await self.protocol.handle(Closed())
-
-    async def _idle_timeout(self) -> None:
-        with trio.CancelScope(deadline=trio.current_time() + IDLE_SECONDS) as self._idle:
-            await trio.sleep_forever()
-        with trio.CancelScope(shield=True):
-            await self._initiate_server_close()
-
-    async def _read_data(self) -> None:
-        await super()._read_data()
-        await self.idle_task.stop()
-
-
 class HttpServer:
     """Serves connections, and counts them by client."""
 
-    def __init__(self, app: Starlette, settings: HttpSettings) -> None:
+    def __init__(self, app: ASGIApp, settings: HttpSettings) -> None:
         self._settings = settings
-        self._app = ASGIWrapper(Guard(app, settings))  # type: ignore[arg-type]
-        self._config = Config()
-        self._config.errorlog = log
-        self._config.h11_max_incomplete_size = HEADER_BYTES_MAX
-        self._config.include_server_header = False
-        self._context = WorkerContext(None)
+        self._app = Guard(app, settings)
         self._clients: Counter[str] = Counter()
-        self._streams: set[trio.SocketStream] = set()
+        self._connections = 0
 
     async def serve(self, stream: trio.SocketStream, *, tls: Certificates | None) -> None:
         """Serve one connection; with certificates it uses HTTPS."""
@@ -136,7 +63,7 @@ class HttpServer:
             return  # the client has disconnected already
         client = plain_host(peer[0]) if isinstance(peer, tuple) else LOCAL
         limits = self._settings
-        if len(self._streams) >= limits.connections_max or (
+        if self._connections >= limits.connections_max or (
             client != LOCAL and self._clients[client] >= limits.connections_per_client_max
         ):
             if tls is None:  # a handshake only to refuse would cost too much
@@ -144,11 +71,17 @@ class HttpServer:
             return
         CALLER_ADDRESS.set(client)
         self._clients[client] += 1
-        self._streams.add(stream)
+        self._connections += 1
         try:
-            ready = stream if tls is None else await _secured(stream, tls)
-            state = ConnectionState({})
-            await Connection(self._app, self._config, self._context, state, ready).run()  # type: ignore[arg-type]
+            direct = DirectStream(stream)
+            scope = {
+                "scheme": "http" if tls is None else "https",
+                "client": None if client == LOCAL else peer[:2],
+                "server": None if client == LOCAL else stream.socket.getsockname()[:2],
+            }
+            ready = direct if tls is None else await _secured(direct, tls)
+            await Connection(self._app, ready, scope).run()
+            await direct.aclose()
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
             # Load balancers open and close connections all the time, to check the port.
             closed = isinstance(error.__cause__, ssl.SSLEOFError | ConnectionError)
@@ -157,19 +90,14 @@ class HttpServer:
         except Exception:  # one connection must not end the others
             log.exception("http: a connection failed because of a bug")
         finally:
-            self._streams.discard(stream)
+            self._connections -= 1
             self._clients[client] -= 1
             if not self._clients[client]:
                 del self._clients[client]
             await trio.aclose_forcefully(stream)
 
-    def close(self) -> None:
-        """Close all connections, whatever they are doing."""
-        for stream in tuple(self._streams):
-            stream.socket.close()
 
-
-async def _secured(stream: trio.SocketStream, tls: Certificates) -> trio.abc.Stream:
+async def _secured(stream: trio.abc.Stream, tls: Certificates) -> trio.abc.Stream:
     secure = trio.SSLStream(stream, tls.server_context(), server_side=True, https_compatible=True)
     with trio.fail_after(HANDSHAKE_SECONDS_MAX):
         await secure.do_handshake()
@@ -186,7 +114,7 @@ async def _refuse(stream: trio.SocketStream) -> None:
 
 
 async def serve_http(
-    app: Starlette,
+    app: ASGIApp,
     bind: str,
     *more: str,
     settings: HttpSettings | None = None,
@@ -219,10 +147,6 @@ async def serve_http(
                 where = format_address((host, port)) if port else UNIX + host
                 log.info("%s listens on %s", "http" if tls is None else "https", where)
             task_status.started(_address_of(ports[0][1]))
-            try:
-                await trio.sleep_forever()
-            finally:
-                server.close()
 
 
 def _certificates(bind: str, settings: HttpSettings) -> Certificates | None:

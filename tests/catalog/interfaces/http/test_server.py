@@ -11,7 +11,7 @@ import httpx
 import pytest
 import trio
 
-import catalog.interfaces.http.server
+import catalog.interfaces.http.connection
 from catalog import open_catalog
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
@@ -93,7 +93,7 @@ async def test_the_log_is_streamed(address, query):
 
 async def test_a_connection_is_closed_after_its_idle_time(agent, nursery, monkeypatch):
     """The time starts after the last response: a blocking query is not idle."""
-    monkeypatch.setattr(catalog.interfaces.http.server, "IDLE_SECONDS", 0.3)
+    monkeypatch.setattr(catalog.interfaces.http.connection, "IDLE_SECONDS", 0.3)
     address = await nursery.start(serve_http, build_app(Site(agent, "n1", "dc1")), "127.0.0.1:0")
     index = await agent.put("a", b"1")
     waiting = f"GET /v1/kv/a?raw&wait=1s&index={index} HTTP/1.1\r\nhost: x\r\n\r\n".encode()
@@ -165,6 +165,44 @@ async def test_an_invalid_request_closes_its_connection(address, data):
     assert answer == b"" or answer.startswith(b"HTTP/1.1 4")
     async with client(address) as web:
         assert 200 == (await web.get("status/leader")).status_code
+
+
+PUT = b"PUT /v1/kv/a HTTP/1.1\r\nhost: x\r\n"
+GET = b"GET /v1/kv/a?raw HTTP/1.1\r\nhost: x\r\n"
+LAST = GET + b"connection: close\r\n\r\n"
+CHUNKED = PUT + b"transfer-encoding: chunked\r\n\r\n"
+
+
+@pytest.mark.parametrize(
+    ("data", "statuses"),
+    [
+        (PUT + b"content-length: 2\r\n\r\nab" + GET + b"\r\n" + LAST, [200, 200, 200]),
+        (CHUNKED + b"1\r\na\r\n1\r\nb\r\n0\r\norigin: a trailer\r\n\r\n" + LAST, [200, 200]),
+        (
+            PUT + b"connection: upgrade\r\nupgrade: h2c\r\ncontent-length: 2\r\n\r\nab" + LAST,
+            [200, 200],
+        ),
+        (PUT + b"expect: 100-continue\r\ncontent-length: 2\r\n\r\nab" + LAST, [100, 200, 200]),
+        (PUT + b"content-length: 2\r\n\r\nabGET http://x/v1/kv/a?raw HTTP/1.0\r\n\r\n", [200, 200]),
+        (GET + b"\r\nnonsense\r\n\r\n" + LAST, [404, 400]),
+        (CHUNKED + b"1\r\na\r\nnonsense\r\n" + LAST, [400]),
+        (PUT + b"content-length: 1\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", [400]),
+        (GET + b"host: y\r\n\r\n", [400]),
+        (b"CONNECT x:80 HTTP/1.1\r\nhost: x\r\n\r\n", [400]),
+        (GET + b"x: " + b"y" * 200_000, [431]),
+        (CHUNKED + b"0\r\nx: " + b"y" * 200_000, [431]),
+    ],
+    ids=range(12),
+)
+async def test_requests_are_answered_in_order_until_one_is_invalid(agent, address, data, statuses):
+    """A value is written completely or not at all, however its body is sent."""
+    answer = await exchange(address, data)
+
+    assert statuses == [int(one[:3]) for one in answer.split(b"HTTP/1.1 ")[1:] if one[:3].isdigit()]
+    if statuses[-1] == 200:
+        assert answer.endswith(b"\r\n\r\nab")
+    else:
+        assert await agent.get("a") is None
 
 
 async def test_the_connections_of_one_client_are_limited(agent, nursery):
@@ -294,7 +332,7 @@ async def test_all_addresses_include_ipv4(agent, nursery):
 
 async def test_a_client_that_stops_reading_is_disconnected(address, monkeypatch, caplog):
     """Its response would otherwise stay in memory for ever."""
-    monkeypatch.setattr(catalog.interfaces.http.server, "SEND_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(catalog.interfaces.http.connection, "SEND_SECONDS_MAX", 0.5)
     async with client(address) as web:
         for number in range(16):
             await web.put(f"kv/{number}", content=bytes(500_000))
