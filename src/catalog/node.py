@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from datetime import datetime
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 import trio
 from attrs import evolve
@@ -54,7 +54,9 @@ from catalog.rpc.forward import Forwarder, NoRoute, Route, shuffled
 from catalog.rpc.network import Network
 from catalog.rpc.request import Request, answered_by, answers, handlers_of
 from catalog.server import SERVER_REQUESTS, MakeStore, RunningServer, ServerTask
+from catalog.shared_reads import SharedReads
 from catalog.statistics import NodeStatistics
+from catalog.store.query import Query
 from catalog.unchecked import evolve_unchecked
 from catalog.wan.pool import Pool
 from catalog.wan.route import DirectWanRoute, IndirectWanRoute, OnlyDatacenter
@@ -122,6 +124,7 @@ class RunningNode(Registry):
         """Decides about the requests that this node answers. It exists once all parts do."""
         self._server_task = ServerTask(self, membership, self._parts, machine)
         self._wan = self._route_to_wan()
+        self._shared_reads = SharedReads(self.relay, nursery)
         alone = OnlyDatacenter(config.datacenter) if config.serverless else None
         kernel = handlers_of(self, membership, pool, alone)
         self._dispatcher = Dispatcher(
@@ -208,7 +211,10 @@ class RunningNode(Registry):
         """See `Registry.ask`; a request without a token gets the default one of this node."""
         # Some handlers never yield, so a loop of calls would block the node.
         await trio.lowlevel.checkpoint()
-        answer: T = unpacked(await self._dispatcher.answer(self._with_token(request, own=False)))
+        request = self._with_token(request, own=False)
+        if isinstance(request, Query) and request.after is not None:
+            return cast("T", await self._shared_reads.read(request))
+        answer: T = unpacked(await self._dispatcher.answer(request))
         return answer
 
     async def wait_leader(self) -> str:

@@ -24,6 +24,7 @@ from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
+from catalog.turns import take_turn
 from quorum import NotLeader, ProposalError, QuorumError, Server, StateDiffers
 
 log = logging.getLogger("catalog")
@@ -158,6 +159,7 @@ class Replica:
         if consistency is Consistency.STALE and enough:
             return self.age
         await self.barrier()
+        await take_turn()  # one round of messages ends the barriers of all readers
         return 0.0
 
     async def prepare_subscriber(self, *, new: bool) -> None:
@@ -189,6 +191,7 @@ class Replica:
         restored = self.store.restored
         while found[1] <= after and self.store.restored == restored:
             await self.store.wait_change(*found[2])
+            await take_turn()
             found = self.store.find(read)
         return found
 

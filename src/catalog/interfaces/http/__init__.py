@@ -18,6 +18,7 @@ For every request:
 JSON:
 
     to_json      the registry's values as Consul's JSON objects: one function for each type
+    encodings    a cache of such JSON, so that a value is encoded once per change
     from_json    services, nodes and checks from such objects
     bodies       the bodies of requests, with keys in any case and limited sizes
     field_names  the fields that each object in a request may have

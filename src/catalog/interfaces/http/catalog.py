@@ -148,8 +148,9 @@ async def instances(call: Call) -> Response:
     return await respond_list(
         call,
         lookup(call),
-        lambda view: map(catalog_service, with_tags(call, view.instances)),
+        lambda view: with_tags(call, view.instances),
         CATALOG_SERVICE_FIELDS,
+        each=catalog_service,
     )
 
 

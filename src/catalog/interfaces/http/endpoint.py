@@ -22,6 +22,7 @@ from starlette.types import Receive, Scope, Send
 from catalog import Catalog
 from catalog import Request as CatalogRequest
 from catalog.errors import CatalogError
+from catalog.interfaces.http.encodings import Encodings
 from catalog.interfaces.http.errors import HttpError, http_error_of
 from catalog.interfaces.http.options import (
     OPTION_HEADERS,
@@ -58,6 +59,7 @@ class Site:
     dns_domain: str = "consul"
     dns_address: tuple[str, int] | None = None
     """The host and port of the DNS interface, if there is one."""
+    encodings: Encodings = field(factory=Encodings, init=False, eq=False, repr=False)
 
 
 @frozen

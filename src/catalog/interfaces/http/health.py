@@ -30,12 +30,9 @@ async def service(call: Call) -> Response:
     return await respond_list(
         call,
         lookup(call),
-        lambda view: (
-            health_entry(one)
-            for one in with_tags(call, view.instances)
-            if one.healthy or not passing
-        ),
+        lambda view: (one for one in with_tags(call, view.instances) if not passing or one.healthy),
         HEALTH_ENTRY_FIELDS,
+        each=health_entry,
     )
 
 

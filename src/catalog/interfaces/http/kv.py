@@ -58,13 +58,14 @@ async def get(call: Call) -> Response:
         items, headers = await read(call, Items(key))
         if not items:
             return empty(status=404, headers=headers)
-        return await json_list(map(key_value, items), headers=headers, pretty=call.options.pretty)
+        encoded = (call.site.encodings.of(key_value, item) for item in items)
+        return await json_list(encoded, headers=headers, pretty=call.options.pretty)
     item, headers = await read(call, Get(call.part("key", missing="Missing key name")))
     if item is None:
         return empty(status=404, headers=headers)
     if call.has("raw"):
         return Response(item.value, headers=headers | RAW_HEADERS)
-    return call.json([key_value(item)], headers=headers)
+    return call.json(b"[%b]" % call.site.encodings.of(key_value, item), headers=headers)
 
 
 async def put(call: Call) -> Response:

@@ -7,18 +7,19 @@ for its response. A write returns true or false where Consul does, and raises an
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
+from functools import partial
 from typing import Any, Final, TypeVar
 
-from attrs import evolve
+from attrs import evolve, has
 from starlette.responses import Response
 
-from catalog import Applied, Command, Consistency, Query, Reply, Write
+from catalog import Applied, Command, Consistency, Query, Reply, Write, evolve_unchecked
 from catalog.errors import Refused
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.interfaces.filters import Fields, parse_filter
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.responses import json_list, read_headers
+from catalog.interfaces.http.responses import encode_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
 
@@ -40,18 +41,16 @@ async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]
     wanted: Query[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
         wanted = evolve(request, max_age=options.max_age)
-    if isinstance(wanted, ServiceQuery):
+    if options.replication and isinstance(wanted, ServiceQuery):
         wanted = evolve(wanted, replication=options.replication)
-    spread = 1 + call.site.random.random() * WAIT_SPREAD
-    reply: Reply[T] = await call.ask(
-        evolve(
-            wanted,
-            consistency=Consistency.STALE if options.stale else Consistency.DEFAULT,
-            max_stale=options.max_stale,
-            after=options.index or None,
-            wait=max(options.wait * spread, INTERVAL_SECONDS_MIN),
+    if options.index or options.max_stale is not None:
+        wait = max(
+            options.wait * (1 + call.site.random.random() * WAIT_SPREAD), INTERVAL_SECONDS_MIN
         )
-    )
+        wanted = evolve(wanted, max_stale=options.max_stale, after=options.index or None, wait=wait)
+    if options.stale:
+        wanted = evolve_unchecked(wanted, consistency=Consistency.STALE)
+    reply: Reply[T] = await call.ask(wanted)
     headers = read_headers(
         index=reply.index,
         known_leader=reply.known_leader,
@@ -68,24 +67,46 @@ async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]
 
 
 async def respond_list(
-    call: Call, request: Query[T], objects: Callable[[T], Iterable[Json]], fields: Fields
+    call: Call,
+    request: Query[T],
+    objects: Callable[[T], Iterable[Any]],
+    fields: Fields,
+    *,
+    each: Callable[[Any], Json] | None = None,
 ) -> Response:
     """Return the result of a read as a list of those objects that pass the request's filter.
 
     Args:
         call: the request.
         request: the read.
-        objects: makes JSON objects of the read's result.
+        objects: makes JSON objects of the read's result. They may depend on nothing but the result
+            and the URL, because the response is kept for as long as the result is the same.
         fields: the description of these objects.
+        each: makes the JSON object of one value, if `objects` returns values instead. A value that
+            has not changed is then not encoded again.
 
     """
     passes = filter_of(call, fields)  # first: an invalid filter must not wait for news
     reply, headers = await _read(call, request)
-    if reply.partial and not any(filter(passes, objects(reply.value))):
+    encodings = call.site.encodings
+
+    async def make() -> bytes:
+        found = objects(reply.value)
+        if each is not None:
+            found = map(each if passes else partial(encodings.of, each), found)
+        return await encode_list(found, passes)
+
+    # A tuple has no weak references; equal blocking queries share the reply around it.
+    body = await encodings.body(_key(call), reply.value if has(type(reply.value)) else reply, make)
+    if reply.partial and body == b"[]":
         raise HttpError(500, "this agent knows only a part of the result, of which nothing matches")
-    return await json_list(
-        objects(reply.value), passes=passes, headers=headers, pretty=call.options.pretty
-    )
+    return call.json(body, headers=headers)
+
+
+def _key(call: Call) -> str:
+    """Return what a response depends on, besides the result of its read."""
+    params = [one for one in call.params.multi_items() if one[0] not in ("index", "wait")]
+    return ascii((call.request.scope["path"], params, call.options.token))
 
 
 def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:

@@ -7,9 +7,11 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any, Final
 
+import msgspec
 import trio
 from starlette.responses import Response
 
+from catalog import take_turn
 from catalog.interfaces.http.errors import HttpError
 
 JSON_TYPE: Final = "application/json"
@@ -18,17 +20,24 @@ RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 OBJECTS_PER_STEP: Final = 64
 """Objects that are converted and encoded before other tasks of the agent get a turn."""
 
-ENCODER: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False)
+
+def encode(value: Any) -> bytes:
+    """Return a value as compact JSON; half a surrogate pair, which UTF-8 lacks, becomes `?`."""
+    try:
+        return msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+        return text.encode(errors="replace")
 
 
 def json_response(
     value: Any, *, headers: dict[str, str] | None = None, status: int = 200, pretty: bool = False
 ) -> Response:
-    """Return a value as JSON, on request formatted for people."""
-    text = (
-        json.dumps(value, indent=4, ensure_ascii=False) + "\n" if pretty else ENCODER.encode(value)
-    )
-    return _response(text.encode(errors="replace"), headers=headers, status=status)
+    """Return a value as JSON, on request formatted for people; bytes are JSON already."""
+    body = value if isinstance(value, bytes) else encode(value)
+    if pretty:
+        body = msgspec.json.format(body, indent=4) + b"\n"
+    return Response(body, status, headers=headers, media_type=JSON_TYPE)
 
 
 async def in_steps(
@@ -39,7 +48,9 @@ async def in_steps(
     while step := list(islice(rest, OBJECTS_PER_STEP)):
         if passed := step if passes is None else list(filter(passes, step)):
             take(passed)
-        await trio.lowlevel.checkpoint()
+        if len(step) == OBJECTS_PER_STEP:
+            await trio.lowlevel.checkpoint()
+            await take_turn()
 
 
 async def json_list(
@@ -49,7 +60,12 @@ async def json_list(
     headers: dict[str, str] | None = None,
     pretty: bool = False,
 ) -> Response:
-    """Return objects as a JSON list, made step by step so that the agent can do other work.
+    """Return objects as a JSON list; see `encode_list`."""
+    return json_response(await encode_list(objects, passes), headers=headers, pretty=pretty)
+
+
+async def encode_list(objects: Iterable[Any], passes: Callable[[Any], bool] | None = None) -> bytes:
+    """Encode a list step by step, so that the agent can do other work; bytes are JSON already.
 
     Raises:
         HttpError: the response would be larger than `RESPONSE_BYTES_MAX`.
@@ -58,13 +74,9 @@ async def json_list(
     parts: list[bytes] = []
     size = 0
 
-    def encode(step: list[Any]) -> None:
+    def take(step: list[Any]) -> None:
         nonlocal size
-        if pretty:
-            text = json.dumps(step, indent=4, ensure_ascii=False)[2:-2]
-        else:
-            text = ENCODER.encode(step)[1:-1]
-        parts.append(text.encode(errors="replace"))
+        parts.append(b",".join(step) if isinstance(step[0], bytes) else encode(step)[1:-1])
         size += len(parts[-1])
         if size > RESPONSE_BYTES_MAX:
             raise HttpError(
@@ -73,14 +85,8 @@ async def json_list(
                 f"example with a longer prefix",
             )
 
-    await in_steps(objects, passes, encode)
-    if pretty and parts:
-        return _response(b"[\n" + b",\n".join(parts) + b"\n]\n", headers=headers)
-    return _response(b"[" + b",".join(parts) + b"]", headers=headers)
-
-
-def _response(body: bytes, *, headers: dict[str, str] | None, status: int = 200) -> Response:
-    return Response(body, status, headers=headers, media_type=JSON_TYPE)
+    await in_steps(objects, passes, take)
+    return b"[%b]" % b",".join(parts)
 
 
 def empty(*, headers: dict[str, str] | None = None, status: int = 200) -> Response:
