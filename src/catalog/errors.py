@@ -40,7 +40,7 @@ class ProtocolError(CatalogError, ValueError):
     """Bytes that do not decode to the value asked for, or a value too big to encode.
 
     No state changed.
-    From a peer: close that connection; both ends should run the same version.
+    From a peer: close that connection; both ends should run neighbouring releases.
     From a snapshot: take another copy of it, from another replica or a backup.
     """
 

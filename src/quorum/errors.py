@@ -185,7 +185,7 @@ class ProtocolError(QuorumError):
 
 
 class WrongCluster(ProtocolError):
-    """A peer of another cluster or protocol version called. It was refused; nothing changed."""
+    """A peer of another cluster, or without a common protocol version, was refused."""
 
 
 class StorageError(QuorumError):

@@ -28,12 +28,14 @@ from rumor.errors import ForeignCluster as ForeignCluster
 from rumor.errors import JoinFailed as JoinFailed
 from rumor.errors import KeysIncomplete as KeysIncomplete
 from rumor.errors import MetaTooLarge as MetaTooLarge
+from rumor.errors import NoCommonVersion as NoCommonVersion
 from rumor.errors import NotAuthentic as NotAuthentic
 from rumor.errors import NotFailed as NotFailed
 from rumor.errors import Overloaded as Overloaded
 from rumor.errors import ProtocolError as ProtocolError
 from rumor.errors import QueryInvalid as QueryInvalid
 from rumor.errors import RecordsTooLarge as RecordsTooLarge
+from rumor.errors import Replayed as Replayed
 from rumor.errors import RumorError as RumorError
 from rumor.keyring import Keyring as Keyring
 from rumor.seeds import Discovery as Discovery

@@ -13,6 +13,7 @@ RumorError
 ├── AgentClosed            the agent has left or was closed; open a new one
 └── ProtocolError          bytes from the network are not ours; they are dropped and counted
     ├── ForeignCluster     they are well formed, but of another cluster
+    ├── NoCommonVersion    they are of a release that is too old or too new
     └── NotAuthentic       no key of ours sealed them
         └── Replayed       a key did, but they were recorded, or meant for another process
 """
@@ -86,6 +87,10 @@ class ProtocolError(RumorError):
 
 class ForeignCluster(ProtocolError):
     """The bytes are well formed but belong to a cluster of another name. Drop them."""
+
+
+class NoCommonVersion(ProtocolError):
+    """The peer speaks none of our versions of the protocol. Upgrade the older of the two."""
 
 
 class NotAuthentic(ProtocolError):

@@ -27,7 +27,7 @@ from catalog.rpc.frames import (
     ANSWER_BYTES_MAX,
     CALL_BYTES_MAX,
     MAGIC,
-    VERSION,
+    VERSIONS,
     Call,
     Cancel,
     Failure,
@@ -384,16 +384,15 @@ async def open_connections(
         source: the local address from which connections are made; `None`: any.
 
     """
-    hello = Hello(VERSION, cluster, name)
+    hello = Hello(VERSIONS, cluster, name)
     async with background_tasks() as nursery:
         yield SocketConnections(nursery, hello, trust=trust, claims=claims, source=source)
 
 
 def _check_hello(frames: list[Frame], ours: Hello) -> Hello:
     match frames:
-        case [Hello(version, cluster, _) as hello]:
-            if version != ours.version:
-                raise ProtocolError(f"it speaks version {version}, we speak {ours.version}")
+        case [Hello(_, cluster, _) as hello]:
+            ours.agree(hello)
             if ours.cluster not in ("", cluster):
                 raise ProtocolError(
                     f"it belongs to cluster {cluster!r}, we belong to {ours.cluster!r}"

@@ -9,6 +9,9 @@ the other's before it continues. Then it sends a `Call` for each request, and a 
 longer needs the answer. The other end sends a `Result` or a `Failure` for each call, in any order.
 `Partial` results may precede it if the call accepts them. The caller numbers its calls.
 The bodies are requests and their results as CBOR; see `catalog.rpc.codec`.
+
+A `Hello` offers a range of versions (`quorumkit.versions`): its number is oldest i32 · newest u32.
+Its body is the name. A later release may add a zero byte and further fields, which are ignored.
 """
 
 from __future__ import annotations
@@ -20,10 +23,11 @@ from attrs import define
 
 from catalog.errors import ProtocolError
 from catalog.rpc.codec import COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX
+from quorumkit.versions import Versions, negotiate
 
 MAGIC: Final = b"CAT1"
 """The first bytes of every connection, so that one port can serve several protocols."""
-VERSION: Final = 1
+VERSIONS: Final = Versions(2, 2)
 CALL_BYTES_MAX: Final = COMMAND_BYTES_MAX + 4096
 """Size of a frame from a caller: a command and the fields around it."""
 ANSWER_BYTES_MAX: Final = MESSAGE_BYTES_MAX + 4096
@@ -40,11 +44,25 @@ NO_FORWARD, ACCEPTS_PARTIAL = 1, 2
 class Hello:
     """The handshake: the first frame that each side sends."""
 
-    version: int
+    versions: Versions
     cluster: str
     """Empty: the caller accepts any cluster."""
     name: str
     """The name of the agent; empty: the caller is a client."""
+
+    def agree(self, theirs: Hello) -> int:
+        """Return the version to use with the other end; raise `ProtocolError` if there is none."""
+        we, they = (
+            f"agent {one.name[:130]!r}" if one.name else "the client" for one in (self, theirs)
+        )
+        return negotiate(
+            self.versions,
+            theirs.versions,
+            protocol="catalog",
+            we=we,
+            they=they,
+            error=ProtocolError,
+        )
 
 
 @define
@@ -120,7 +138,8 @@ def encode(frame: Frame) -> bytes:
         case Ping():
             return _pack(PING, frame.id, "", b"")
         case Hello():
-            return _pack(HELLO, frame.version, frame.cluster, frame.name.encode())
+            oldest, newest = frame.versions
+            return _pack(HELLO, oldest << 32 | newest, frame.cluster, frame.name.encode())
         case _:
             assert_never(frame)
 
@@ -161,7 +180,8 @@ def _frame_of(kind: int, number: int, label: str, body: bytes, flags: int) -> Fr
     if kind == PING:
         return Ping(number)
     if kind == HELLO:
-        return Hello(number, label, body.decode())
+        name, _, _additions = body.partition(b"\0")
+        return Hello(Versions(*divmod(number, 1 << 32)), label, name.decode())
     raise ProtocolError(f"there is no frame of kind {kind}")
 
 

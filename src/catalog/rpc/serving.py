@@ -26,7 +26,7 @@ from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
     CALL_BYTES_MAX,
     MAGIC,
-    VERSION,
+    VERSIONS,
     Call,
     Cancel,
     Failure,
@@ -87,7 +87,7 @@ class Serving:
         claims: Callable[[Hello], Sequence[str]] | None = None,
         per_host_max: int = PER_HOST_MAX,
     ) -> None:
-        self._hello = Hello(VERSION, cluster, name)
+        self._hello = Hello(VERSIONS, cluster, name)
         self._datacenter = datacenter
         self._trust = trust
         self._claims = claims
@@ -183,11 +183,11 @@ class Serving:
 
     def _check(self, hello: Hello, stream: Stream) -> None:
         """Raise `ProtocolError` unless the caller is accepted."""
-        if hello.version != VERSION or hello.cluster not in ("", self._hello.cluster):
+        self._hello.agree(hello)
+        if hello.cluster not in ("", self._hello.cluster):
             raise ProtocolError(
-                f"agent {self._hello.name!r} speaks version {VERSION} and belongs to cluster "
-                f"{self._hello.cluster!r}; the caller speaks version {hello.version} and asks for "
-                f"cluster {hello.cluster[:64]!r}"
+                f"agent {self._hello.name!r} belongs to cluster {self._hello.cluster!r}; "
+                f"the caller asks for cluster {hello.cluster[:64]!r}"
             )
         if self._claims is not None:
             check_names(stream, self._claims(hello))

@@ -25,7 +25,7 @@ import rumor
 from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.connections import DIAL_SECONDS_MAX, Connection, SocketConnections
 from catalog.rpc.errors import Unreachable
-from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSION, Hello
+from catalog.rpc.frames import ANSWER_BYTES_MAX, CALL_BYTES_MAX, VERSIONS, Hello
 from catalog.rpc.request import Request
 from catalog.rpc.serving import WAITING_TOTAL_MAX, Calls, Decoder, Dispatch
 from quorum.net.memory import MemoryLink
@@ -122,7 +122,7 @@ class _RaftNetwork(quorum.MemoryNetwork):
 
 class _Connections(SocketConnections):
     def __init__(self, nursery: trio.Nursery, network: Network, name: str) -> None:
-        hello = Hello(VERSION, "", name)
+        hello = Hello(VERSIONS, "", name)
         super().__init__(nursery, hello, trust=None, claims=lambda *_: (), source=None)
         self._network = network
         self._name = name

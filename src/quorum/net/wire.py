@@ -4,7 +4,11 @@ A connection is a sequence of frames (`quorum.net.framing`), each with one body 
 first one each way is a `Hello`; its purpose decides what follows: messages, or one
 `InstallSnapshot` and its chunks. A body is version u8 · type u8 · fields.
 
-Every type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
+A `Hello` offers a range of versions (`quorumkit.versions`), and its layout is the same in all of
+them: newest u8 · type u8 · oldest u8 · purpose u8 · five lengths u8 · five texts · additions of
+later releases, which are ignored. All other bodies have the highest version that both ends offer.
+
+Each other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons, and nothing is guessed or coerced: a body is exactly what `encode` makes, or it is a
 `ProtocolError`. Only the last field of a type has a variable length; names are UTF-8, the run of
 an AppendEntries is packed by `quorum.core.codec` and travels as it is from the leader's memory to
@@ -66,6 +70,7 @@ from quorum.core.messages import (
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
+from quorumkit.versions import Versions, negotiate
 
 __all__ = [
     "Hello",
@@ -78,8 +83,8 @@ __all__ = [
     "is_hello",
 ]
 
-VERSION = 5
-"""The protocol version. Servers of different versions refuse each other in the handshake."""
+VERSION = 6
+"""The only version of the protocol that this release speaks."""
 
 CHUNK_BYTES_MAX = 1 << 20
 """Payload bytes in one `SnapshotChunk`."""
@@ -102,6 +107,8 @@ class Hello:
     purpose: Purpose = Purpose.MESSAGES
     identity: Identity = ANONYMOUS
     version: int = VERSION
+    """The newest version of the protocol that the sender speaks."""
+    oldest_version: int = VERSION
 
 
 @frozen
@@ -118,7 +125,7 @@ _APPEND_ENTRIES, _APPEND_REPLY, _REQUEST_VOTE, _VOTE_REPLY = 1, 2, 3, 4
 _INSTALL_SNAPSHOT, _TIMEOUT_NOW, _READ_INDEX, _READ_INDEX_REPLY = 5, 6, 7, 8
 _FORWARD, _FORWARD_REPLY, _CONFIRM_LEADER, _CONFIRM_REPLY = 9, 10, 11, 12
 _DIGESTS = 13
-_HELLO, _CHUNK = 0x40, 0x41  # the first two bytes of a Hello are the same in all versions
+_HELLO, _CHUNK = 0x40, 0x41
 
 _ID = re.compile(rf"[\w-]{{0,{ID_LENGTH_MAX}}}", re.ASCII)
 _HEAD = struct.Struct("<BB")
@@ -136,7 +143,7 @@ _FORWARD_REPLY_BODY = struct.Struct("<BBQQBQ")
 _DIGESTS_BODY = struct.Struct("<BBQHB")
 _DIGESTS_ROW = struct.Struct("<BHB")  # the lengths of name and environment, and the digests' count
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}sQQI")
-_HELLO_BODY = struct.Struct("<BBBBBBBB")
+_HELLO_BODY = struct.Struct("<BBBBBBBBB")
 _CHUNK_BODY = struct.Struct("<BBQQ")
 
 
@@ -353,8 +360,8 @@ def encode_hello(hello: Hello) -> bytes:
     texts = [text.encode() for text in (hello.cluster, hello.sender, *ids)]
     if max(map(len, texts)) > NAME_BYTES_MAX or not all(texts[:2]):
         raise ProtocolError(f"a name must have 1 to {NAME_BYTES_MAX} bytes; nothing was sent")
-    lengths = map(len, texts)
-    return _HELLO_BODY.pack(hello.version, _HELLO, hello.purpose, *lengths) + b"".join(texts)
+    head = (hello.version, _HELLO, hello.oldest_version, hello.purpose)
+    return _HELLO_BODY.pack(*head, *map(len, texts)) + b"".join(texts)
 
 
 def is_hello(data: bytes) -> bool:
@@ -366,21 +373,25 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
     """Decode a handshake.
 
     Raise ProtocolError if it is invalid, and `WrongCluster` if its sender belongs to another
-    cluster than we do, or speaks another version.
+    cluster than we do, or speaks none of our versions.
     """
-    if len(data) >= _HEAD.size and data[1] == _HELLO and data[0] != VERSION:
-        raise WrongCluster(
-            f"the other server speaks protocol version {data[0]}, this server {VERSION}: refused; "
-            "run the same release everywhere"
+    if len(data) > _HEAD.size and is_hello(data):
+        negotiate(
+            Versions(ours.oldest_version, ours.version),
+            Versions(oldest=data[2], newest=data[0]),
+            protocol="Raft",
+            we=ours.sender,
+            they="the other server",
+            error=WrongCluster,
         )
     try:
-        version, type_, purpose, *lengths = _HELLO_BODY.unpack_from(data)
+        version, type_, oldest, purpose, *lengths = _HELLO_BODY.unpack_from(data)
         edges = list(accumulate(lengths, initial=_HELLO_BODY.size))
         cluster, sender, *ids = [data[start:stop].decode() for start, stop in pairwise(edges)]
-        hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version)
+        hello = Hello(cluster, sender, Purpose(purpose), Identity(*ids), version, oldest)
     except (struct.error, ValueError) as error:
         raise ProtocolError(f"the first frame is not a handshake: {error}") from error
-    if type_ != _HELLO or edges[-1] != len(data) or not all(lengths[:2]):
+    if type_ != _HELLO or edges[-1] > len(data) or not all(lengths[:2]):
         raise ProtocolError("the first frame is not a handshake: it has the wrong type or length")
     if not all(map(_ID.fullmatch, ids)):
         raise ProtocolError(

@@ -16,9 +16,9 @@ from quorumkit.event_log import log_event
 from rumor.config import Config
 from rumor.core.effects import SendRequest
 from rumor.core.messages import Address, Refusal, Refused, Reply, Request
-from rumor.errors import NotAuthentic, ProtocolError
+from rumor.errors import NoCommonVersion, NotAuthentic, ProtocolError
 from rumor.trio.datagrams import DatagramTransport
-from rumor.trio.streams import ask, receive_request, send_reply
+from rumor.trio.streams import ask, reply_to
 
 STREAM_FAULTS = (
     OSError,
@@ -92,11 +92,14 @@ class StreamTransport:
                             bytes_max=self._config.stream_bytes_max,
                             sealer=self._sealer,
                         )
+        except NoCommonVersion as error:
+            self._note_refusal(effect.to, str(error))
+            return None
         except STREAM_FAULTS as error:
             self._note_failure(effect.to, str(error) or TEXTS.get(type(error), repr(error)))
             return None
         if isinstance(reply, Refused):
-            self._note_refusal(effect.to, reply.reason)
+            self._note_refusal(effect.to, REFUSALS[reply.reason])
         return reply
 
     async def serve(self, stream: trio.abc.Stream) -> None:
@@ -124,19 +127,15 @@ class StreamTransport:
     async def _serve(self, stream: trio.abc.Stream) -> None:
         bytes_max, sealer = self._config.stream_bytes_max, self._sealer
         try:
-            request, bound = await receive_request(
-                stream, self._wire, bytes_max=bytes_max, sealer=sealer
-            )
+            await reply_to(stream, self._wire, self._answer, bytes_max=bytes_max, sealer=sealer)
         except NotAuthentic:
             socket = getattr(stream, "socket", None)
             self._warn_of_key("a member" if socket is None else socket.getpeername()[0])
             raise
-        reply = self._answer(request)
-        await send_reply(stream, self._wire, reply, bound=bound, sealer=sealer)
 
-    def _note_refusal(self, to: Address, reason: Refusal) -> None:
-        text = REFUSALS[reason]
-        if reason is not Refusal.SELF and self._failures.get(to) != text:
+    def _note_refusal(self, to: Address, text: str) -> None:
+        """Note a failure that needs an operator; warn of it once for each address."""
+        if text not in (REFUSALS[Refusal.SELF], self._failures.get(to)):
             fields = {"agent": self._name, "peer": format_address(to), "error": text}
             log_event(
                 log, logging.WARNING, "other_cluster", "%(agent)s: %(peer)s: %(error)s", **fields

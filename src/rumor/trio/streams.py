@@ -19,12 +19,14 @@ A receiver without keys reads ``SEAL`` as a length of more than a gigabyte, and 
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import trio
 
 from rumor.core.messages import Name, Reply, Request
-from rumor.errors import NotAuthentic, ProtocolError
+from rumor.errors import NoCommonVersion, NotAuthentic, ProtocolError
 from rumor.keyring import NONCE_BYTES
-from rumor.wire.codec import LENGTH_BYTES, MAGIC, Wire
+from rumor.wire.codec import LENGTH_BYTES, MAGIC, OFFER, Wire
 from rumor.wire.sealing import Sealer
 
 SEALED = b"SEAL"
@@ -55,31 +57,47 @@ async def ask(
     return wire.unpack_reply(sealer.open_frame(reply, purpose=b"reply", bound=bound))
 
 
-async def receive_request(
-    stream: trio.abc.Stream, wire: Wire, *, bytes_max: int, sealer: Sealer | None = None
-) -> tuple[Request, bytes]:
-    """Return the request on a stream that another member opened, and what binds the reply to it."""
+async def reply_to(
+    stream: trio.abc.Stream,
+    wire: Wire,
+    answer: Callable[[Request], Reply],
+    *,
+    bytes_max: int,
+    sealer: Sealer | None = None,
+) -> None:
+    """Read the request on a stream that another member opened, and send its `answer`."""
+    body, bound = await _receive_request(stream, bytes_max, sealer)
+    try:
+        request = wire.unpack_request(body)
+    except NoCommonVersion:
+        await _send_reply(stream, OFFER, bound, sealer)  # so that the caller can report it
+        raise
+    await _send_reply(stream, wire.pack_frame(answer(request))[LENGTH_BYTES:], bound, sealer)
+
+
+async def _receive_request(
+    stream: trio.abc.Stream, bytes_max: int, sealer: Sealer | None
+) -> tuple[bytes, bytes]:
+    """Return the body of a request, and what binds the reply to it."""
     if await _receive_exactly(stream, len(MAGIC)) != MAGIC:
         raise ProtocolError("the stream does not begin with the magic bytes")
     if sealer is None:
-        return wire.unpack_request(await _receive_frame(stream, bytes_max)), b""
+        return await _receive_frame(stream, bytes_max), b""
     if await _receive_exactly(stream, len(SEALED)) != SEALED:
         raise NotAuthentic("the stream is not sealed")
     challenge = sealer.new_challenge()
     await stream.send_all(challenge)
     sealed = await _receive_frame(stream, bytes_max)
     body = sealer.open_frame(sealed, purpose=b"request", bound=challenge)
-    return wire.unpack_request(body), challenge + sealed[:NONCE_BYTES]
+    return body, challenge + sealed[:NONCE_BYTES]
 
 
-async def send_reply(
-    stream: trio.abc.Stream, wire: Wire, reply: Reply, *, bound: bytes, sealer: Sealer | None = None
+async def _send_reply(
+    stream: trio.abc.Stream, body: bytes, bound: bytes, sealer: Sealer | None
 ) -> None:
-    """Send the reply to a request, bound to what :func:`receive_request` returned with it."""
-    frame = wire.pack_frame(reply)
     if sealer is not None:
-        frame = _framed(sealer.seal_frame(frame[LENGTH_BYTES:], purpose=b"reply", bound=bound))
-    await stream.send_all(frame)
+        body = sealer.seal_frame(body, purpose=b"reply", bound=bound)
+    await stream.send_all(_framed(body))
 
 
 def _framed(body: bytes) -> bytes:

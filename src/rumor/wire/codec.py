@@ -8,14 +8,19 @@ A datagram has a version, a label, and one CBOR item (RFC 8949)::
 A stream begins with the four bytes ``RUM1``, so that one TCP port can serve other protocols, too.
 Then it carries one frame in each direction: four bytes of length, and that many bytes::
 
-    01 label(4) [kind, field, …]
+    00 oldest(1) newest(1) length(1) additions(length) 01 label(4) [kind, field, …]
+    └────────────────── the offer ───────────────────┘
+
+The *offer* has the versions that the sender speaks (:mod:`quorumkit.versions`), and room for the
+additions of later releases, which are ignored. A member writes its oldest version to another until
+it has seen that one's offer. The reply to a request without a common version is the offer alone.
 
 The *label* is a hash of the cluster's name and of the receiving member's name. So a member ignores
 what was sent to the former owner of its address, or to another cluster. The label for any member,
 in which the member's name is empty, is accepted on streams only: it is used for seeds.
 
-If the first byte is ``03``, the rest is compressed (:mod:`rumor.wire.compression`). All members can
-read that, and those that are configured to compress write it.
+With ``03`` in place of ``01``, the item is compressed (:mod:`rumor.wire.compression`). All members
+can read that, and those that are configured to compress write it.
 
 Nothing is coerced: the text ``"5"`` is not a number, neither is ``True``. Numbers that are not
 encoded in the shortest way are refused, and so are bytes after the item. Received bytes raise no
@@ -33,8 +38,9 @@ from typing import Any, Final
 import cbor2
 
 from quorumkit.strict_cbor import STRICT
+from quorumkit.versions import Versions, negotiate
 from rumor.core.messages import META_BYTES_MAX, GossipItem, Message, Name, Reply, Request
-from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
+from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, NoCommonVersion, ProtocolError
 from rumor.wire.compression import compress, decompress
 from rumor.wire.encoding import encoded_fields
 from rumor.wire.fields import (
@@ -52,11 +58,15 @@ MAGIC: Final = b"RUM1"
 """The first bytes of every stream."""
 
 VERSION: Final = 1
-"""The first byte of a datagram or frame."""
+"""The only version that this release speaks, and the byte before the label."""
 _VERSION: Final = bytes((VERSION,))
 
+VERSIONS: Final = Versions(VERSION, VERSION)
+OFFER: Final = bytes((0, *VERSIONS, 0))
+"""The first bytes of a frame."""
+
 COMPRESSED: Final = 3
-"""The first byte if the rest is compressed; 2 is that of a sealed datagram."""
+"""The byte before the label if the item is compressed; 2 begins a sealed datagram."""
 
 LABEL_BYTES: Final = 4
 LABELS_MAX: Final = 65_536
@@ -115,7 +125,7 @@ class Wire:
     def pack_frame(self, item: Request | Reply, recipient: Name | None = None) -> bytes:
         """Write a frame, with its length, to one member or to any."""
         head = _VERSION + self._label(recipient or "")
-        body = self._compressed(head + cbor2.dumps(encoded_fields(item)))
+        body = OFFER + self._compressed(head + cbor2.dumps(encoded_fields(item)))
         return len(body).to_bytes(LENGTH_BYTES, "big") + body
 
     def unpack_request(self, body: bytes) -> Request:
@@ -134,7 +144,19 @@ class Wire:
         return data if packed is None else bytes((COMPRESSED,)) + data[1:head] + packed
 
     def _open_frame(self, body: bytes) -> Any:
-        return self._open(body, (self._mine, self._any_member), self._stream_bytes_max)
+        if len(body) < len(OFFER) or body[0] != 0:
+            raise ProtocolError("the frame offers no versions: it may be of quorumkit 0.1")
+        _, oldest, newest, additions = body[: len(OFFER)]
+        negotiate(
+            VERSIONS,
+            Versions(oldest, newest),
+            protocol="gossip",
+            we="this member",
+            they="the other member",
+            error=NoCommonVersion,
+        )
+        data = body[len(OFFER) + additions :]
+        return self._open(data, (self._mine, self._any_member), self._stream_bytes_max)
 
     def _open(self, data: bytes, labels: tuple[bytes, ...], bytes_max: int) -> Any:
         if not data or data[0] not in (VERSION, COMPRESSED):

@@ -18,15 +18,26 @@ from catalog.rpc import serving
 from catalog.rpc.codec import Packed, dumps, unpacked
 from catalog.rpc.connections import open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
-from catalog.rpc.frames import MAGIC, Call, Cancel, Failure, FrameReader, Hello, Result, encode
+from catalog.rpc.frames import (
+    MAGIC,
+    VERSIONS,
+    Call,
+    Cancel,
+    Failure,
+    FrameReader,
+    Hello,
+    Result,
+    encode,
+)
 from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
 from catalog.store.query import Reply
 from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import WatchBatch, WatchMany
+from quorumkit.versions import Versions
 from tests.catalog.standard import REQUESTS
 
-HELLO = encode(Hello(1, "", ""))
+HELLO = encode(Hello(VERSIONS, "", ""))
 
 
 NOTHING: Reply[KeyValue | None] = Reply(None, 1)
@@ -115,7 +126,7 @@ async def greet(stream):
     with trio.fail_after(10):
         while not frames:
             frames = reader.feed(await stream.receive_some(65536))
-    assert [Hello(1, "c", "a")] == frames
+    assert [Hello(VERSIONS, "c", "a")] == frames
 
 
 async def test_many_calls_share_a_connection(handler, address):
@@ -207,7 +218,7 @@ async def test_a_broken_connection_fails_all_pending_calls(nursery):
     async def serve_and_break() -> None:
         stream = await listener.accept()
         await listener.aclose()
-        await stream.send_all(encode(Hello(1, "c", "a")))
+        await stream.send_all(encode(Hello(VERSIONS, "c", "a")))
         while b"GetNode" not in await stream.receive_some(65536):
             pass
         await trio.aclose_forcefully(stream)
@@ -258,7 +269,7 @@ async def test_a_request_that_is_too_big_is_not_sent(handler, address):
         MAGIC + HELLO[:-1],
         MAGIC + HELLO + HELLO,
         MAGIC + encode(Call(1, "Get", False, b"")),
-        MAGIC + encode(Hello(99, "", "")),
+        MAGIC + encode(Hello(Versions(99, 99), "", "")),
     ],
 )
 async def test_hostile_greetings_end_their_own_connection_only(

@@ -26,11 +26,13 @@ from catalog.rpc.frames import (
     encode,
 )
 from catalog.store.transactions import BATCH_COMMANDS_MAX
+from quorumkit.versions import Versions
 from tests.catalog.stores import SCHEMA
 
 NUMBERS = st.integers(-(2**63), 2**63 - 1)
+VERSIONS = st.builds(Versions, st.integers(0, 1000), st.integers(0, 1000))
 FRAMES = st.one_of(
-    st.builds(Hello, NUMBERS, st.text(), st.text()),
+    st.builds(Hello, VERSIONS, st.text(), st.text().filter(str.isprintable)),
     st.builds(Call, NUMBERS, st.text(), st.booleans(), st.binary(), st.booleans()),
     st.builds(Partial, NUMBERS, st.binary()),
     st.builds(Ping, NUMBERS),

@@ -7,7 +7,7 @@ from random import Random
 import trio
 
 from catalog.rpc import listener as shared_listener
-from catalog.rpc.frames import MAGIC, VERSION, Hello, encode
+from catalog.rpc.frames import MAGIC, VERSIONS, Hello, encode
 from quorum.net.tcp import MAGIC as QUORUM_MAGIC
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
 
@@ -19,7 +19,7 @@ CLOSED_SECONDS = 20.0
 def attack(random: Random) -> bytes:
     """Draw bytes: a protocol's first ones or none, a greeting or none, and nonsense."""
     start = random.choice((MAGIC, QUORUM_MAGIC, RUMOR_MAGIC, b"", b"GET ", b"\x16\x03\x01\x00"))
-    greeting = encode(Hello(VERSION, random.choice(("default", "", "x" * 200)), "mallory"))
+    greeting = encode(Hello(VERSIONS, random.choice(("default", "", "x" * 200)), "mallory"))
     if random.random() < 0.4:
         start += greeting
     if random.random() < 0.3:

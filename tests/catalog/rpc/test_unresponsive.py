@@ -15,7 +15,7 @@ from catalog.rpc.codec import dumps, unpacked
 from catalog.rpc.connections import Connection, open_connections
 from catalog.rpc.errors import ConnectionLost, Unreachable
 from catalog.rpc.forward import Forwarder
-from catalog.rpc.frames import MAGIC, Call, FrameReader, Hello, Ping, Result, encode
+from catalog.rpc.frames import MAGIC, VERSIONS, Call, FrameReader, Hello, Ping, Result, encode
 from catalog.store.query import Reply
 
 LARGE = bytes(600_000)
@@ -69,7 +69,7 @@ async def test_a_connection_ends_when_pings_are_not_answered(pair, nursery, auto
 async def answer_all(stream: trio.SocketStream) -> None:
     """Serve a connection of an agent that has no keys."""
     reader = FrameReader(frame_bytes_max=1000)
-    await stream.send_all(encode(Hello(1, "c", "a")))
+    await stream.send_all(encode(Hello(VERSIONS, "c", "a")))
     await stream.receive_some(len(MAGIC))
     async for data in stream:
         for frame in reader.feed(bytes(data)):

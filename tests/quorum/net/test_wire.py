@@ -280,7 +280,7 @@ def test_a_cluster_of_the_same_name_is_refused_by_its_id() -> None:
 
 def test_another_version_is_refused_by_number() -> None:
     """A handshake of another version is understood well enough to say so."""
-    hello = encode_hello(evolve(Hello("blue", "n1"), version=9))
+    hello = encode_hello(evolve(Hello("blue", "n1"), version=9, oldest_version=9))
     with pytest.raises(WrongCluster, match="version 9"):
         decode_hello(hello, ours=Hello("blue", "me"))
 

@@ -11,7 +11,7 @@ import trio.testing
 
 from rumor import Agent, Config, Health, Keyring, open_agent
 from rumor.trio.memory import MemoryNetwork, MemoryPort
-from rumor.wire.codec import COMPRESSED, MAGIC, label
+from rumor.wire.codec import COMPRESSED, MAGIC, OFFER, label
 
 Clock = trio.testing.MockClock
 
@@ -64,7 +64,7 @@ async def test_bombs_are_dropped_and_counted(autojump_clock: Clock) -> None:
         for _ in range(5):
             stranger.send_nowait(bomb, a.address)
         stream = await stranger.dial(a.address)
-        await stream.send_all(MAGIC + len(bomb).to_bytes(4, "big") + bomb)
+        await stream.send_all(MAGIC + len(OFFER + bomb).to_bytes(4, "big") + OFFER + bomb)
         assert await stream.receive_some(1) == b""
         await stream.aclose()
         await trio.sleep(5)

@@ -52,7 +52,7 @@ from rumor.core.messages import (
 )
 from rumor.core.record_set import RecordChange, RecordDelta, RecordVersion
 from rumor.errors import ConfigError, ForeignCluster, MetaTooLarge, ProtocolError
-from rumor.wire.codec import LENGTH_BYTES, Wire, decode_meta, encode, encode_meta, label
+from rumor.wire.codec import LENGTH_BYTES, OFFER, Wire, decode_meta, encode, encode_meta, label
 from rumor.wire.fields import NATURAL_MAX
 
 WIRE = Wire("c", "me")
@@ -203,6 +203,8 @@ def feed(data: bytes) -> None:
     for decode in (WIRE.unpack, WIRE.unpack_request, WIRE.unpack_reply, decode_meta):
         with suppress(ProtocolError):
             decode(data)
+        with suppress(ProtocolError):
+            decode(OFFER + data)
 
 
 @settings(max_examples=100)
@@ -291,9 +293,9 @@ def test_nothing_is_coerced(message: Any, gossip: Any) -> None:
 def test_records_must_make_sense(peer: Any) -> None:
     """A suspect has an accuser, an alive member has none, and there are four healths."""
     right = ["x", ["10.0.0.1", 1], 1, 0, b"", None, 0]
-    WIRE.unpack_request(HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], []]))
+    WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [right], [], [], [], 0, [], []]))
     with pytest.raises(ProtocolError):
-        WIRE.unpack_request(HEAD + cbor2.dumps([1, [peer], [], [], [], 0, [], []]))
+        WIRE.unpack_request(OFFER + HEAD + cbor2.dumps([1, [peer], [], [], [], 0, [], []]))
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from rumor.wire.codec import (
     COMPRESSED,
     DATAGRAM_BYTES_MAX,
     LENGTH_BYTES,
+    OFFER,
     VERSION,
     Wire,
     encode,
@@ -74,9 +75,11 @@ def test_a_bomb_costs_no_more_memory_than_its_limit() -> None:
     small = Wire("c", "", stream_bytes_max=1 << 20)
     tracemalloc.start()
     try:
-        for unpack in (small.unpack, small.unpack_request, small.unpack_reply):
+        with pytest.raises(ProtocolError, match="more than"):
+            small.unpack(bomb)
+        for unpack in (small.unpack_request, small.unpack_reply):
             with pytest.raises(ProtocolError, match="more than"):
-                unpack(bomb)
+                unpack(OFFER + bomb)
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
@@ -111,9 +114,12 @@ def item(depth: int) -> bytes:
 )
 def test_hostile_bytes_are_a_protocol_error(data: bytes) -> None:
     """This holds for datagrams and for frames."""
-    for unpack in (PLAIN.unpack, PLAIN.unpack_request, PLAIN.unpack_reply):
+    hostile = bytes((COMPRESSED,)) + HEAD + data
+    with pytest.raises(ProtocolError):
+        PLAIN.unpack(hostile)
+    for unpack in (PLAIN.unpack_request, PLAIN.unpack_reply):
         with pytest.raises(ProtocolError):
-            unpack(bytes((COMPRESSED,)) + HEAD + data)
+            unpack(OFFER + hostile)
 
 
 @settings(max_examples=100)

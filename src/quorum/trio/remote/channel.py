@@ -18,6 +18,7 @@ from quorum.errors import (
     Indeterminate,
     MachineTooOld,
     ProposalError,
+    ProtocolError,
     QuorumError,
     Stopped,
     Unavailable,
@@ -31,6 +32,7 @@ from quorum.trio.remote import protocol
 from quorum.trio.retry import FinalError
 from quorumkit.addresses import parse_address
 from quorumkit.nursery import background_tasks
+from quorumkit.versions import Versions
 
 CONNECT_SECONDS: Final = 2.0
 """Time for a connection and its handshake, before the next server is tried."""
@@ -38,7 +40,7 @@ CONNECT_SECONDS: Final = 2.0
 MEMBERS_SECONDS: Final = 2.0
 """The interval at which a client refreshes the member list, to follow membership changes."""
 
-_HELLO: Final = protocol.pack(0, "hello", protocol.VERSION)
+_HELLO: Final = protocol.pack(0, "hello", *protocol.VERSIONS)
 
 
 class _Line:
@@ -198,7 +200,7 @@ class Channel:
             raise ConnectionError(
                 "it refused this client: check the TLS settings, and see the server's log"
             ) from error
-        self.learn(Members.from_bytes(protocol.result_of(protocol.unpack(body))))
+        self.learn(_read_hello(protocol.unpack(body)))
 
     async def _deliver_replies(self, line: _Line, connection: Connection) -> None:
         async with background_tasks() as nursery:
@@ -217,7 +219,17 @@ class Channel:
         while True:
             await trio.sleep(MEMBERS_SECONDS)
             with suppress(ProposalError):
-                self.learn(Members.from_bytes(protocol.result_of(await line.exchange(0, _HELLO))))
+                self.learn(_read_hello(await line.exchange(0, _HELLO)))
+
+
+def _read_hello(reply: list[Any]) -> Members:
+    """Return the members in the reply to `hello`, if the server speaks one of our versions."""
+    match protocol.result_of(reply):
+        case [int(oldest), int(newest), bytes(members), *_]:
+            protocol.agree(client=protocol.VERSIONS, server=Versions(oldest, newest))
+            return Members.from_bytes(members)
+        case _:
+            raise ProtocolError("its handshake is invalid")
 
 
 def _parse_server(text: str) -> tuple[str, str]:

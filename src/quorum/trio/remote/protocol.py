@@ -6,6 +6,10 @@
 The reply for `CommandFailed` has its details as a fourth value.
 
 Replies come in any order. The first request is `hello`; `service` lists the other operations.
+With it, both ends offer their versions (`quorumkit.versions`). Later releases may add values:
+
+    request  [0, "hello", oldest, newest, ...]
+    result   [oldest, newest, members, ...]
 """
 
 from __future__ import annotations
@@ -17,8 +21,9 @@ from quorum import errors
 from quorum.machine import result_codec
 from quorum.net.client_port import BODY_BYTES_MAX
 from quorum.net.framing import frame
+from quorumkit.versions import Versions, negotiate
 
-VERSION: Final = 1
+VERSIONS: Final = Versions(1, 1)
 
 POLL_SECONDS: Final = 5.0
 """A server answers a watch after this time even if nothing has changed. The next request passes a
@@ -88,6 +93,18 @@ def result_of(reply: list[Any]) -> Any:
             raise _ERRORS[name](text)
         case _:
             raise errors.Indeterminate("the reply is malformed; the request may have happened")
+
+
+def agree(*, client: Versions, server: Versions) -> int:
+    """Return the version that a client and a server use; raise `ConfigError` if there is none."""
+    return negotiate(
+        server,
+        client,
+        protocol="client",
+        we="the server",
+        they="the client",
+        error=errors.ConfigError,
+    )
 
 
 def digest(answer: bytes) -> bytes:

@@ -34,6 +34,7 @@ from quorum.trio.remote import protocol
 from quorum.trio.remote.methods import find_query
 from quorum.trio.server import Server, open_current_snapshot
 from quorumkit.nursery import background_tasks
+from quorumkit.versions import Versions
 
 if TYPE_CHECKING:
     from quorumkit.bridge.callers import Facade
@@ -122,10 +123,9 @@ class Service:
         self._check_memory()
         server = self._server
         match request:
-            case ["hello", protocol.VERSION]:
-                return self._members()
-            case ["hello", *_]:
-                raise ConfigError("the server has another protocol version: use the same release")
+            case ["hello", int(oldest), int(newest), *_]:
+                protocol.agree(client=Versions(oldest, newest), server=protocol.VERSIONS)
+                return [*protocol.VERSIONS, self._members()]
             case ["propose", bytes(envelope)]:
                 return await server.propose(await self._validated(envelope))
             case ["read", bytes(query), bytes(seen), bool(wait)]:

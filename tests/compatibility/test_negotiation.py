@@ -1,0 +1,212 @@
+"""Each protocol with a later release, which offers newer versions and has a longer greeting."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+from attrs import evolve
+
+import quorum
+import rumor
+from catalog import NoServers
+from catalog.features.kv.queries import Get
+from catalog.rpc import channel as rpc_channel
+from catalog.rpc import frames
+from catalog.rpc.connections import open_connections
+from catalog.rpc.serving import Serving
+from quorum.net import connection, identities, wire
+from quorum.trio.remote import channel, protocol, service
+from quorumkit.versions import Versions
+from rumor.trio import opening
+from rumor.trio.memory import MemoryNetwork
+from rumor.wire import codec
+from tests.catalog.conftest import Agents
+from tests.catalog.rpc.test_connections import Handler
+from tests.catalog.standard import REQUESTS
+from tests.quorum.trio.test_client import App, Servers
+
+ADDITIONS = b"\xff\x00a field of a later release"
+PATIENCE = 40.0
+
+
+def next_release(ours: int) -> Versions:
+    return Versions(ours, ours + 1)
+
+
+def distant_release(ours: int) -> Versions:
+    return Versions(ours + 1, ours + 2)
+
+
+def refusal(ours: int) -> str:
+    """Return a pattern for the error that a distant release causes."""
+    return rf"{distant_release(ours)} of the \w+ protocol, .* version {ours}: refused; upgrade"
+
+
+# --- Raft ---------------------------------------------------------------------------------------
+
+
+def later_hello(hello: wire.Hello, versions: Versions) -> bytes:
+    later = evolve(hello, oldest_version=versions.oldest, version=versions.newest)
+    return wire.encode_hello(later) + ADDITIONS
+
+
+@pytest.mark.long
+async def test_a_raft_server_of_the_next_release_follows_and_leads(nursery, monkeypatch):
+    """Commands are replicated to it and from it."""
+
+    def encode_hello(hello):
+        if hello.sender == "c":
+            return later_hello(hello, next_release(wire.VERSION))
+        return wire.encode_hello(hello)
+
+    monkeypatch.setattr(connection, "encode_hello", encode_hello)
+    monkeypatch.setattr(identities, "encode_hello", encode_hello)
+    servers = Servers(nursery)
+    await servers.start("abc")
+    async with quorum.connect([servers.at["a"]]) as client:
+        for total, leader in enumerate("ac", 1):
+            await client.transfer_leadership(leader)
+            assert total == await servers.replicas["b"].do(App.add, 1)
+            assert [total] * 3 == [await one.read(App.get) for one in servers.replicas.values()]
+
+
+def test_a_raft_server_of_a_distant_release_is_refused():
+    """The error names both ranges."""
+    hello = later_hello(wire.Hello("test", "c"), distant_release(wire.VERSION))
+    with pytest.raises(quorum.WrongCluster, match=refusal(wire.VERSION)):
+        wire.decode_hello(hello, ours=wire.Hello("test", "a"))
+
+
+# --- clients of quorum --------------------------------------------------------------------------
+
+
+def upgrade_client(monkeypatch, versions: Versions) -> None:
+    monkeypatch.setattr(channel, "_HELLO", protocol.pack(0, "hello", *versions, ADDITIONS))
+
+
+def upgrade_server(monkeypatch, versions: Versions) -> None:
+    perform = service.Service._perform
+
+    async def later_perform(self, request, connection):
+        result = await perform(self, request, connection)
+        return [*versions, *result[2:], ADDITIONS] if request[0] == "hello" else result
+
+    monkeypatch.setattr(service.Service, "_perform", later_perform)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("upgrade", [upgrade_client, upgrade_server])
+async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, upgrade):
+    """Either end may be the newer one."""
+    ours, servers = protocol.VERSIONS.newest, Servers(nursery)
+    await servers.start("a")
+    upgrade(monkeypatch, next_release(ours))
+    async with quorum.connect([servers.at["a"]]) as client:
+        assert 1 == await client.do(App.add, 1)
+
+    upgrade(monkeypatch, distant_release(ours))
+    with pytest.raises(quorum.Unavailable, match=refusal(ours)):
+        async with quorum.connect([servers.at["a"]], timeout=1) as client:
+            await client.read(App.get)
+
+
+# --- catalog ------------------------------------------------------------------------------------
+
+
+def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
+    def encode(frame):
+        if isinstance(frame, frames.Hello) and frame.name == name:
+            frame = evolve(frame, versions=versions, name=f"{name}\0a field of a later release")
+        return frames.encode(frame)
+
+    monkeypatch.setattr(rpc_channel, "encode", encode)
+
+
+@pytest.mark.long
+async def test_a_catalog_server_of_the_next_release_calls_and_answers(
+    nursery, tmp_path, monkeypatch
+):
+    """Requests are forwarded to it and from it."""
+    upgrade_agent(monkeypatch, "s1", next_release(frames.VERSIONS.newest))
+    servers = await Agents(nursery, tmp_path).start_three()
+    for name, server in servers.items():
+        await server.put(name, b"here")
+    for server in servers.values():
+        assert [*servers] == [*await server.keys("s")]
+
+
+@pytest.mark.parametrize("newer", ["caller", "callee"])
+async def test_an_agent_calls_the_next_release_only(nursery, monkeypatch, newer):
+    """Either end may be the newer one, and the caller learns the reason of a refusal."""
+    ours = frames.VERSIONS.newest
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(Serving(cluster="c", name="callee").run, listener, Handler(), REQUESTS)
+
+    async def call(versions):
+        upgrade_agent(monkeypatch, newer, versions)
+        async with open_connections(cluster="c", name="caller") as connections:
+            await connections.call(listener.socket.getsockname(), Get("k"), timeout=PATIENCE)
+
+    await call(next_release(ours))
+    with pytest.raises(NoServers, match=f"agent '{newer}' speaks {refusal(ours)}"):
+        await call(distant_release(ours))
+
+
+# --- gossip -------------------------------------------------------------------------------------
+
+
+def upgrade_member(monkeypatch, name: str, versions: Versions) -> None:
+    class LaterWire(codec.Wire):
+        def pack_frame(self, item, recipient=None):
+            rest = super().pack_frame(item, recipient)[codec.LENGTH_BYTES + len(codec.OFFER) :]
+            body = bytes((0, *versions, len(ADDITIONS))) + ADDITIONS + rest
+            return len(body).to_bytes(codec.LENGTH_BYTES, "big") + body
+
+    def wire_of(cluster, member, **options):
+        return (LaterWire if member == name else codec.Wire)(cluster, member, **options)
+
+    monkeypatch.setattr(opening, "Wire", wire_of)
+
+
+@pytest.mark.parametrize("keyring", [None, rumor.Keyring(b"k" * 32)], ids=["plain", "sealed"])
+async def test_a_member_of_the_next_release_joins_and_is_a_seed(
+    autojump_clock, monkeypatch, keyring
+):
+    """All members stay alive, and nothing is dropped."""
+    upgrade_member(monkeypatch, "b", next_release(codec.VERSION))
+    port = MemoryNetwork().open_port
+    async with (
+        rumor.open_agent("a", open_port=port, keyring=keyring) as a,
+        rumor.open_agent("b", seeds=[a.address], open_port=port, keyring=keyring) as b,
+        rumor.open_agent("c", seeds=[b.address], open_port=port, keyring=keyring) as c,
+    ):
+        await trio.sleep(10)
+        for agent in (a, b, c):
+            assert [rumor.Health.ALIVE] * 3 == [one.health for one in agent.members.values()]
+            assert 0 == agent.statistics().streams_failed == agent.statistics().datagrams_malformed
+
+
+@pytest.mark.parametrize("keyring", [None, rumor.Keyring(b"k" * 32)], ids=["plain", "sealed"])
+async def test_a_seed_of_a_distant_release_is_refused(autojump_clock, monkeypatch, caplog, keyring):
+    """The error and one warning name both ranges."""
+    upgrade_member(monkeypatch, "a", distant_release(codec.VERSION))
+    port = MemoryNetwork().open_port
+    async with (
+        rumor.open_agent("a", open_port=port, keyring=keyring) as a,
+        rumor.open_agent("b", open_port=port, keyring=keyring) as b,
+    ):
+        with pytest.raises(rumor.JoinFailed, match=refusal(codec.VERSION)):
+            await b.join([a.address])
+        assert ["b"] == [*b.members]
+    assert 1 == caplog.text.count("refused; upgrade")
+
+
+async def test_a_member_answers_a_distant_release_with_its_offer(autojump_clock):
+    """That is all that the caller needs for its error, whatever followed its own offer."""
+    network = MemoryNetwork()
+    request = bytes((0, *distant_release(codec.VERSION), 0)) + b"another format"
+    async with rumor.open_agent("a", open_port=network.open_port) as a:
+        later = await network.open_port(("127.0.0.1", 0))
+        async with await later.dial(a.address) as stream:
+            await stream.send_all(codec.MAGIC + len(request).to_bytes(4, "big") + request)
+            assert b"\0\0\0\4" + codec.OFFER == await stream.receive_some(100)
