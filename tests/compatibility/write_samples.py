@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import argparse
 import base64
+import gzip
 import shutil
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from typing import Any
 
 import trio
 from attrs import define, field
@@ -17,11 +19,14 @@ from attrs import define, field
 import catalog
 import quorum
 import rumor
+from catalog.cluster.requests import ChangeKeyring, KeyAction
 from quorum.batteries import Dict
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
 
 SAMPLES = Path(__file__).parent / "samples"
+FIRST_KEY, SECOND_KEY = b"1" * 32, b"2" * 32
+"""Gossip keys: the one in the settings, and one that is only on the disk."""
 
 
 @define
@@ -43,24 +48,23 @@ class Shop:
 
 
 def open_shop(folder: Path) -> AbstractAsyncContextManager[quorum.Replica[Shop]]:
-    """Open the only server of a cluster, whose files are small."""
+    """Open the only server of a cluster."""
     storage = quorum.JournalStorage(
-        folder / "quorum", node="a", cluster="shop", members=quorum.Members(["a"]), fill_bytes=4096
+        folder / "quorum", node="a", cluster="shop", members=quorum.Members(["a"])
     )
     return quorum.open_replica("a", Shop(), storage=storage, links=quorum.MemoryNetwork().link("a"))
 
 
-def open_registry(folder: Path) -> AbstractAsyncContextManager[catalog.Agent]:
-    """Open the only server of a registry."""
-    config = catalog.AgentConfig(
-        "s1",
-        server=True,
-        bootstrap_expect=1,
+def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:
+    """Return the settings of the registry's only server, `s1`, or of a client agent."""
+    return catalog.AgentConfig(
+        name,
         bind="127.0.0.1:0",
-        data_dir=folder / "catalog",
-        encrypt=base64.b64encode(bytes(range(32))).decode(),
+        data_dir=folder / f"catalog-{name}",
+        encrypt=base64.b64encode(FIRST_KEY).decode(),
+        **({"server": True, "bootstrap_expect": 1} if name == "s1" else {}),
+        **more,
     )
-    return catalog.open_catalog(config)
 
 
 async def write_quorum(folder: Path) -> None:
@@ -72,11 +76,18 @@ async def write_quorum(folder: Path) -> None:
 
 
 async def write_catalog(folder: Path) -> None:
-    """Write a service and a key into a data directory."""
-    async with open_registry(folder) as agent:
-        await agent.wait_leader()
-        await agent.register(catalog.Service("web", port=80, tags=["v1"]), keep=True)
-        await agent.put("colour", b"blue")
+    """Write the data directories of a server and a client agent, with a snapshot and a journal."""
+    async with catalog.open_catalog(settings_of(folder, "s1")) as server:
+        await server.wait_leader()
+        async with catalog.open_catalog(settings_of(folder, "c1", join=[server.address])) as client:
+            await client.register(catalog.Service("web", port=80, tags=["v1"]), keep=True)
+            await client.put("before", b"in the snapshot")
+            await client.acquire("lock", await client.create_session("c1", checks=()))
+            assert server.server is not None
+            await server.server.take_snapshot()
+            await client.put("after", b"in the journal")
+            await server.register(catalog.Service("db", port=5432), keep=True)
+            await server.ask(ChangeKeyring(KeyAction.INSTALL, SECOND_KEY))
 
 
 async def write_gossip(folder: Path) -> None:
@@ -98,6 +109,15 @@ def write_wire(folder: Path) -> None:
         (folder / "wire" / name).write_text("".join(lines))
 
 
+def shrink(folder: Path) -> None:
+    """Delete the files that a server makes anew, and compress journals, which are mostly zeros."""
+    for path in [*folder.rglob("reserve"), *folder.rglob("lock")]:
+        path.unlink()
+    for path in [*folder.rglob("journal-*")]:
+        path.with_suffix(".gz").write_bytes(gzip.compress(path.read_bytes(), mtime=0))
+        path.unlink()
+
+
 def main() -> None:
     """Replace the folder of the release that the command line names."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -111,6 +131,7 @@ def main() -> None:
     write_wire(folder)
     for write in (write_quorum, write_catalog, write_gossip):
         trio.run(write, folder)
+    shrink(folder)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,95 @@
+"""Files and messages that released versions wrote are still read; see `write_samples`."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+from pathlib import Path
+from typing import get_args
+
+import pytest
+
+import catalog
+import rumor.snapshot
+from catalog.cluster.keyring import load_keyring
+from catalog.cluster.remembered import RememberedMembers
+from catalog.rpc.frames import Frame
+from quorum.core.messages import Message
+from rumor.wire.fields import KINDS
+from tests.compatibility import messages
+from tests.compatibility.write_samples import SAMPLES, SECOND_KEY, Shop, open_shop, settings_of
+
+
+@pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """A copy of the samples of one release."""
+    copy = Path(shutil.copytree(SAMPLES / request.param, tmp_path / "samples"))
+    for path in [*copy.rglob("*.gz")]:
+        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
+        path.unlink()
+    return copy
+
+
+@pytest.mark.parametrize("name", messages.WIRE)
+def test_messages_are_read_and_written_as_that_release_did(release, name):
+    """So each of the two releases understands the other."""
+    samples = messages.WIRE[name]
+    recorded = [bytes.fromhex(line) for line in (release / "wire" / name).read_text().split()]
+
+    assert samples.values == [*map(samples.decode, recorded)]
+    assert recorded == [*map(samples.encode, samples.values)]
+
+
+def test_each_kind_of_message_has_a_sample():
+    """A new kind cannot be released without one."""
+    datagrams = [message for message, _ in messages.DATAGRAMS]
+    gossip = [*datagrams, *messages.ITEMS, *messages.REQUESTS, *messages.REPLIES]
+
+    assert set(get_args(Message)) == set(map(type, messages.RAFT))
+    assert set(get_args(Frame)) == set(map(type, messages.CATALOG))
+    assert set(KINDS) == set(map(type, [*gossip, *messages.PUSH.records]))
+
+
+async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, autojump_clock):
+    """The first sale is in the snapshot, the second one in the journal."""
+    assert [*release.glob("quorum/snapshot-*")]
+    async with open_shop(release) as shop:
+        await shop.do(Shop.sell, "fig", 5)
+        assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(Shop.sales)
+
+
+@pytest.mark.long
+async def test_agents_continue_from_their_data_directories(release):
+    """Keys, locks and services are there, and the agents still own their services."""
+    async with catalog.open_catalog(settings_of(release, "s1")) as server:
+        await server.wait_leader()
+        found = {key: await server.get(key) for key in ("before", "after", "lock")}
+        values = {key: (one.value, bool(one.session)) for key, one in found.items() if one}
+        assert {
+            "before": (b"in the snapshot", False),
+            "after": (b"in the journal", False),
+            "lock": (b"", True),
+        } == values
+        async with catalog.open_catalog(settings_of(release, "c1", join=[server.address])) as agent:
+            assert ("v1",) == (await agent.services())["web"]
+            await agent.deregister("web")
+            await server.deregister("db")
+            assert {"web", "db"}.isdisjoint(await agent.services())
+
+
+def test_an_agent_reads_its_gossip_keys_and_members(release):
+    """It would start without them, too, so they are checked on their own."""
+    config = settings_of(release, "c1")
+    keyring = load_keyring(config)
+
+    assert keyring is not None
+    assert SECOND_KEY in keyring.keys
+    assert ["s1"] == [*RememberedMembers(config).addresses]
+
+
+def test_a_gossip_snapshot_is_read(release):
+    """All of its records are understood."""
+    snapshot = rumor.snapshot.read((release / "gossip-snapshot").read_bytes())
+
+    assert ("blue", "a", ["b"]) == (snapshot.cluster, snapshot.name, [*snapshot.members])
+    assert 0 == snapshot.dropped
