@@ -26,8 +26,8 @@ import trio
 from attrs import define, field, frozen
 
 HERE = Path(__file__).parent
-READY_SECONDS_MAX = 30.0
-"""The timeout for a cluster's first election."""
+READY_SECONDS_MAX = 180.0
+"""The timeout for a cluster's first election. Python starts slowly on a busy machine."""
 PORTS = range(10_000, 20_000)
 """They are below the ephemeral ports, so no connection takes one while its node is starting."""
 _next_ports = cycle(random.sample(PORTS, len(PORTS)))

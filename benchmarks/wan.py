@@ -32,7 +32,7 @@ from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
-START_SECONDS = 60.0
+START_SECONDS = 180.0
 ECHO_HOST = 200
 LOOK_SECONDS = 0.01
 OVERHEAD_MS = 5.0

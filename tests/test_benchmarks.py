@@ -26,7 +26,7 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
     if name == "page" and CHROMIUM is None:
         pytest.skip(NO_CHROMIUM)
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=400, check=False)
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
 
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip()
@@ -36,7 +36,7 @@ def test_the_floor_serves_all_workloads_of_the_comparison():
     """It is measured like a peer."""
     line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
     line += ["--against", f"floor={sys.executable} -m benchmarks.floor_node"]
-    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=400, check=True)
+    done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=True)
 
     assert "floor" in done.stdout
 

@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -29,8 +30,13 @@ IMPURE = {
 }
 
 
-def is_test(name: str) -> bool:
-    return name.startswith("test_")
+def functions(parent: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
+    """Yield all functions, also nested ones. Expressions cannot contain any, and are skipped."""
+    for node in ast.iter_child_nodes(parent):
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node
+        if not isinstance(node, ast.expr):
+            yield from functions(node)
 
 
 def name_of(path: Path) -> str:
@@ -60,26 +66,29 @@ def test_linters_report_no_problems(command):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("path", SOURCES, ids=name_of)
-def test_functions_are_short(path):
-    """Functions fit on a screen, and comments have no open tasks."""
-    text = path.read_text()
-    assert not re.search(r"\b(TODO|FIXME|XXX)\b|NotImplementedError", text)
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+def test_functions_are_short():
+    """Functions fit on a screen; their documentation may be long."""
+    too_long = []
+    for path in SOURCES:
+        for node in functions(ast.parse(path.read_bytes())):
             length = (node.end_lineno or node.lineno) - node.lineno + 1
-            length -= (ast.get_docstring(node) or "").count("\n")  # documentation may be long
-            assert length <= FUNCTION_LINES_MAX, f"{node.name} has {length} lines"
+            length -= (ast.get_docstring(node) or "").count("\n")
+            if length > FUNCTION_LINES_MAX:
+                too_long.append(f"{name_of(path)}: {node.name} has {length} lines")
+
+    assert [] == too_long
 
 
-@pytest.mark.parametrize(
-    "path",
-    [path for path in SOURCES if {"core", "simulation"} & set(path.relative_to(ROOT).parts)],
-    ids=name_of,
-)
-def test_cores_and_simulators_are_deterministic(path):
-    """They use no clock, no global randomness and no iteration over sets."""
-    tree = ast.parse(path.read_text())
+def test_the_sources_have_no_open_tasks():
+    """What is missing belongs in an issue."""
+    task = re.compile(rb"\b(TODO|FIXME|XXX)\b|NotImplementedError")
+
+    assert [] == [name_of(path) for path in SOURCES if task.search(path.read_bytes())]
+
+
+def impurities(path: Path) -> Iterator[str]:
+    """Yield what could make this module of a core or a simulator behave differently each time."""
+    tree = ast.parse(path.read_bytes())
     allowed = {"random", "time", "os"} if path.name == "__main__.py" else set()
     parts = path.relative_to(ROOT).parts
     if "simulation" in parts:
@@ -92,18 +101,31 @@ def test_cores_and_simulators_are_deterministic(path):
             modules = [alias.name for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
             modules = [node.module or ""]
-        assert not {module.split(".")[0] for module in modules} & (IMPURE - allowed)
+        for module in modules:
+            if module.split(".")[0] in IMPURE - allowed:
+                yield f"{name_of(path)} imports {module}"
     for node in ast.walk(tree):
-        if isinstance(node, ast.For | ast.comprehension):
-            assert not isinstance(node.iter, ast.Set | ast.SetComp), "order depends on hashes"
+        if isinstance(node, ast.For | ast.comprehension) and isinstance(
+            node.iter, ast.Set | ast.SetComp
+        ):
+            yield f"{name_of(path)} iterates over a set in line {node.iter.lineno}"
 
 
-@pytest.mark.parametrize("path", TESTS, ids=name_of)
-def test_every_test_says_what_fact_it_shows(path):
+def test_cores_and_simulators_are_deterministic():
+    """They use no clock, no global randomness and no iteration over sets."""
+    paths = [path for path in SOURCES if {"core", "simulation"} & set(path.relative_to(ROOT).parts)]
+
+    assert [] == [impurity for path in paths for impurity in impurities(path)]
+
+
+def test_every_test_says_what_fact_it_shows():
     """Each test has a docstring."""
-    for node in ast.walk(ast.parse(path.read_text())):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and is_test(node.name):
-            assert ast.get_docstring(node), f"{node.name} has no docstring"
+    assert [] == [
+        f"{name_of(path)}::{node.name}"
+        for path in TESTS
+        for node in functions(ast.parse(path.read_bytes()))
+        if node.name.startswith("test_") and not ast.get_docstring(node)
+    ]
 
 
 @pytest.mark.parametrize("package", ["quorum", "rumor"])

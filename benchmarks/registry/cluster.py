@@ -12,7 +12,15 @@ import trio
 from attrs import frozen
 
 import catalog
-from benchmarks.cluster import Cluster, Node, Program, free_ports, open_cluster, run_node
+from benchmarks.cluster import (
+    READY_SECONDS_MAX,
+    Cluster,
+    Node,
+    Program,
+    free_ports,
+    open_cluster,
+    run_node,
+)
 
 PROGRAM = Program("catalog", (sys.executable, "-m", "benchmarks.registry.node"))
 
@@ -83,7 +91,7 @@ async def open_registry(*, clients: int = 2) -> AsyncIterator[Registry]:
 
 async def settle(agents: list[Agent]) -> None:
     """Wait until each of these agents knows the servers, and its node is in the catalog."""
-    with trio.fail_after(30.0):
+    with trio.fail_after(READY_SECONDS_MAX):
         for agent in agents:
             async with catalog.connect(agent.address) as client:
                 name = (await client.info())["name"]

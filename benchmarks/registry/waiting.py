@@ -206,7 +206,7 @@ async def crowd(registry: Registry, count: int, runs: int) -> list[float]:
         for clients in await connections(registry.servers, count, stack):
             for number, client in clients:
                 nursery.start_soon(subscribe, client, number)
-        with trio.fail_after(60.0):
+        with trio.fail_after(300.0):
             for port in ports:
                 begun = time.perf_counter()
                 await writer.register(evolve(WEB, port=port))

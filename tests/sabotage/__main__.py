@@ -7,9 +7,7 @@ import json
 import sys
 from typing import Any
 
-import pytest
-
-from tests.sabotage.rows import Row
+from tests.sabotage.rows import Row, run_within
 from tests.sabotage.table import ROWS
 
 
@@ -35,7 +33,7 @@ def main(arguments: list[str] | None = None, *, rows: dict[str, Row] = ROWS) -> 
         _write("\n".join(f"{name:<38} {rows[name].pitfall}" for name in names))
         return 0
     if options.within:
-        return _run_within(rows[names[0]], options.within)
+        return run_within(rows[names[0]], options.within)
     results = []
     for name in names:
         results.append(examined(rows[name]))
@@ -65,13 +63,6 @@ def _line(result: dict[str, Any]) -> str:
     seeds = f" after {result['seeds']} seeds" if result["seeds"] else ""
     verdict = "caught by" if result["caught"] else "NOT CAUGHT by"
     return f"{result['name']:<38} {verdict} {result['caught_by']}{seeds}\n    {result['pitfall']}"
-
-
-def _run_within(row: Row, test: str) -> int:
-    with pytest.MonkeyPatch.context() as patch:
-        row.break_rule(patch)
-        options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=sabotage"]
-        return int(pytest.main([test, *options]))
 
 
 def _write(text: str) -> None:

@@ -9,12 +9,15 @@ by its name.
 from __future__ import annotations
 
 import inspect
+import multiprocessing
+import os
 import re
-import subprocess
 import sys
+import traceback
 from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Protocol
 
 import pytest
@@ -32,7 +35,7 @@ SEEDS_MAX = 300
 
 STEPS = 400
 
-SECONDS_MAX = 120
+SECONDS_MAX = 300
 """The timeout of a test that runs in a separate process."""
 
 
@@ -177,17 +180,51 @@ class Named:
     """A test, by its name: run in a process of its own, it must fail."""
 
     test: str
-    rows: str = "tests.sabotage"
-    """The command whose table has the row."""
+    rows: str = "tests.sabotage.table"
+    """The module whose `ROWS` has the row."""
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)  # if this raises, the test has not noticed anything
-        line = [sys.executable, "-m", self.rows, row.name, "--within", self.test]
-        done = subprocess.run(
-            line, cwd=ROOT, capture_output=True, text=True, check=False, timeout=SECONDS_MAX
-        )
-        if done.returncode not in (0, 1):  # neither passed nor failed: there is no such test
-            raise RuntimeError(f"{self.test} could not be run: {done.stdout}{done.stderr}")
-        return Verdict(self.test, caught=done.returncode == 1)
+        with TemporaryDirectory() as directory:
+            log = Path(directory, "log")
+            status = _in_a_process(_run_broken, self.rows, row.name, self.test, log)
+            if status not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+                raise RuntimeError(f"{self.test} could not be run: {log.read_text()}")
+        return Verdict(self.test, caught=status == pytest.ExitCode.TESTS_FAILED)
+
+
+def run_within(row: Row, test: str) -> int:
+    """Run a pytest item in this process, with the row's rule broken; return pytest's status."""
+    options = ["-qx", "-m", "", "--assert=plain", "--tb=line", "-p", "no:cacheprovider"]
+    with pytest.MonkeyPatch.context() as patch:
+        row.break_rule(patch)
+        return pytest.main([test, *options, "--hypothesis-profile=sabotage"])
+
+
+def _run_broken(rows: str, name: str, test: str, log: Path) -> None:
+    os.chdir(ROOT)
+    with log.open("w") as file:
+        os.dup2(file.fileno(), sys.stdout.fileno())
+        os.dup2(file.fileno(), sys.stderr.fileno())
+    try:
+        sys.exit(run_within(import_module(rows).ROWS[name], test))
+    except Exception:  # noqa: BLE001 - Python's status for an exception is that of a failed test
+        traceback.print_exc()
+        sys.exit(pytest.ExitCode.INTERNAL_ERROR)
+
+
+def _in_a_process(function: Callable[..., None], *arguments: Any) -> int | None:
+    """Return the exit status. The process is a copy of one that has done the slow imports."""
+    context: Any = multiprocessing.get_context("spawn" if os.name == "nt" else "forkserver")
+    context.set_forkserver_preload(["hypothesis", "tests.sabotage.table", "catalog.testing"])
+    process = context.Process(target=function, args=arguments)
+    process.start()
+    try:
+        process.join(SECONDS_MAX)
+    finally:
+        process.kill()
+        process.join()
+    status: int | None = process.exitcode
+    return status

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 
 import pytest
 
@@ -13,12 +12,10 @@ from tests.sabotage.mixes import CHANGES, CRASHES, DRIFTING, LEASES, PAUSES
 from tests.sabotage.rows import Row, Seeds
 from tests.sabotage.table import CHAPTERS, ROWS
 
-SHARES = 4
-"""A run tries every fourth row, chosen by its seed. `python -m tests.sabotage all` tries all."""
-NAMES = list(ROWS)[int(os.environ["QUORUMKIT_SEED"]) % SHARES :: SHARES]
+pytestmark = pytest.mark.long
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", ROWS)
 def test_a_broken_rule_is_noticed(name):
     """Every watcher of the row detects it."""
     row = ROWS[name]

@@ -28,10 +28,8 @@ from catalog.interfaces.demo.story import Story
 from catalog.interfaces.demo.wan_story import WanStory
 from quorumkit.errors import first_error
 
-REST_SECONDS = 45.0
-"""The time limit for the whole demo, excluding the load phase."""
-WAN_REST_SECONDS = 80.0
-"""The same where there are several data centres, or a partition."""
+REST_SECONDS = 360.0
+"""The time limit for the whole demo, excluding the load phase. It suffices for a busy machine."""
 
 
 @frozen
@@ -91,13 +89,12 @@ async def _main(options: Options) -> int:
 
 
 async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
-    several = options.datacenters > 1
-    limit = options.seconds + (WAN_REST_SECONDS if several or options.partition else REST_SECONDS)
+    limit = options.seconds + REST_SECONDS
     with trio.move_on_after(limit) as scope:
         async with trio.open_nursery() as nursery:
             if options.partition:
                 await PartitionStory(scene, supervisor, nursery).play()
-            elif several:
+            elif options.datacenters > 1:
                 sizes = options.datacenters, options.servers
                 await WanStory(scene, supervisor, nursery, *sizes, options.seconds).play()
             else:

@@ -19,11 +19,11 @@ from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
 
-START_SECONDS = 20.0
+START_SECONDS = 120.0
 """The time limit for startup. Python starts slowly on a busy machine."""
-RECOVER_SECONDS = 20.0
+RECOVER_SECONDS = 60.0
 """The time limit for each recovery, except from a node failure."""
-NODE_SECONDS = 28.0
+NODE_SECONDS = 90.0
 """The time limit for detecting a node failure. With few members a suspicion lasts longer."""
 WRITERS = 8
 CALLS = 20

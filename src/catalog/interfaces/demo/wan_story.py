@@ -22,9 +22,9 @@ from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
 
-START_SECONDS = 40.0
+START_SECONDS = 120.0
 """The time limit for startup. Python starts slowly on a busy machine."""
-RECOVER_SECONDS = 15.0
+RECOVER_SECONDS = 60.0
 """The time limit for each recovery."""
 CUT_SECONDS = 4.0
 DELAY_SECONDS = 0.04
