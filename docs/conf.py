@@ -26,7 +26,7 @@ default_role = "py:obj"
 myst_heading_anchors = 4
 myst_enable_extensions = ["colon_fence"]
 autodoc_member_order = "groupwise"
-autodoc_default_options = {"members": True, "imported-members": True, "show-inheritance": True}
+autodoc_default_options = {"members": True, "show-inheritance": True}
 
 
 def as_rst(_: Sphinx, what: str, name: str, _of: Any, _options: Any, lines: list[str]) -> None:
