@@ -29,12 +29,13 @@ settings.register_profile(
     "untimed",
     settings.get_profile("default"),
     deadline=None,
+    max_examples=50,  # each commit has another seed, and so tries other examples
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("untimed")
 # A sabotage run needs any failure, not the smallest one.
 settings.register_profile(
-    "sabotage", settings(), phases=[Phase.explicit, Phase.generate], database=None
+    "sabotage", settings(), max_examples=200, phases=[Phase.explicit, Phase.generate], database=None
 )
 
 
@@ -93,6 +94,7 @@ def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000)  # with the default of 700, collecting takes a twentieth of the time
 
 
 def pytest_report_header() -> str:

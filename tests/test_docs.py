@@ -21,9 +21,9 @@ def test_every_page_has_a_place_in_the_site():
     assert sorted(pages - {"index"}) == sorted(listed)
 
 
+@pytest.mark.lint
 def test_the_site_is_built_without_a_warning(tmp_path):
-    """This needs the dependency group `docs`, and is skipped without it."""
-    pytest.importorskip("sphinx", reason="pip install --group docs")
+    """This needs the dependency group `docs`."""
     line = [sys.executable, "-m", "sphinx", "-n", "-W", "-q", str(DOCS), str(tmp_path)]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
 

@@ -49,10 +49,11 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 def lock() -> int:
-    """Pin the newest versions of everything that the tests and the linters use."""
+    """Pin the newest versions of everything that the tests, the linters and Sphinx use."""
     command = [
         *UV, "compile", "--quiet", "--universal", "--python-version", PYTHONS[0], "--all-extras",
-        "--group", "test", "--group", "lint", "--no-annotate", "--no-emit-index-url", "--upgrade",
+        "--group", "test", "--group", "lint", "--group", "docs",
+        "--no-annotate", "--no-emit-index-url", "--upgrade",
         "--custom-compile-command", "python -m tests.versions --lock",
         "--output-file", str(LOCK), "pyproject.toml",
     ]  # fmt: skip
@@ -71,7 +72,15 @@ def run(python: str, versions: str, tests: list[str]) -> str:
         steps = {
             f"there is no python{python}": [f"python{python}", "-m", "venv", directory],
             "the installation failed": install,
-            "the tests failed": [str(interpreter), "-m", "pytest", "--numprocesses=auto", *tests],
+            "the tests failed": [
+                str(interpreter),
+                "-m",
+                "pytest",
+                "--numprocesses=auto",
+                "-m",
+                "not lint",
+                *tests,
+            ],
         }
         environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}
         for failure, command in steps.items():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import cbor2
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.messages import NAME_BYTES_MAX
@@ -102,7 +102,6 @@ def test_every_changed_bit_leaves_what_came_before_it() -> None:
             assert snapshot.damage
 
 
-@settings(max_examples=100)
 @given(st.lists(records, max_size=30))
 def test_the_compact_form_says_the_same(history: list[Record]) -> None:
     """It has one record per member, and at most three more."""
@@ -113,7 +112,6 @@ def test_the_compact_form_says_the_same(history: list[Record]) -> None:
     assert len(compact) <= len(snapshot.members) + 3
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=60), st.lists(st.integers() | st.text() | st.none(), max_size=4))
 def test_an_invalid_record_counts_as_damage(noise: bytes, fields: list[object]) -> None:
     """This holds even if it has a checksum that fits."""

@@ -6,7 +6,7 @@ import random
 from itertools import permutations
 
 import hypothesis.strategies as st
-from hypothesis import given, settings
+from hypothesis import given
 
 from quorum.testing.simulation.linearizability import Operation, linearizable, unexplained
 
@@ -65,7 +65,6 @@ def test_different_lists_are_judged_apart():
     assert unexplained([*history, read(2, 3, key="broken")]) == "broken"
 
 
-@settings(max_examples=100, deadline=None)
 @given(st.randoms(use_true_random=False))
 def test_the_search_agrees_with_trying_every_order(chance: random.Random):
     """The checker is compared with the definition on small random histories."""

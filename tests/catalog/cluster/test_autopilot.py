@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from attrs import evolve
-from hypothesis import event, given, settings
+from hypothesis import event, given
 from hypothesis import strategies as st
 
 from catalog.cluster.autopilot import (
@@ -124,7 +124,6 @@ def test_voters_are_bounded():
 SEEN = st.sampled_from([WELL, YOUNG, ILL, LOST, REPLACED, LEFT, UNKNOWN])
 
 
-@settings(max_examples=100)
 @given(st.dictionaries(st.sampled_from("bcdefg"), SEEN), st.data())
 def test_no_decision_loses_a_healthy_majority(seen, data):
     """Repeated decisions also reach a fixed point."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from attrs import evolve
-from hypothesis import event, given, settings
+from hypothesis import event, given
 from hypothesis import strategies as st
 
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter, advance
@@ -184,7 +184,6 @@ def test_a_new_disk_is_another_server():
     assert waits is not None
 
 
-@settings(max_examples=100)
 @given(st.data())
 def test_no_two_agreed_sets_share_a_server(data):
     """No order of gossip and restarts puts a server into two clusters."""

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from catalog.interfaces.filters import (
@@ -172,7 +172,6 @@ def test_no_pattern_takes_long() -> None:
     assert not parse_filter('Node matches "(a*)*b"')({"Node": "a" * 4096})
 
 
-@settings(deadline=None, max_examples=100)
 @given(st.text(st.sampled_from('ab"`.[]()=! notinandoris\\'), max_size=40))
 def test_every_text_is_a_filter_or_a_filter_error(text: str) -> None:
     """No other exception leaves the parser."""
@@ -209,7 +208,6 @@ def truth(term: Any, thing: dict[str, str]) -> bool:
     return bool(thing.get(name) == value)
 
 
-@settings(deadline=None, max_examples=100)
 @given(terms, st.dictionaries(names, names))
 def test_connectives_agree_with_plain_evaluation(
     term: tuple[str, Any], thing: dict[str, str]

@@ -7,7 +7,7 @@ import struct
 from typing import NamedTuple
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum import Failed, WithoutResult
@@ -48,7 +48,6 @@ def exactly(value):
     return type(value).__name__, repr(value)
 
 
-@settings(max_examples=100)
 @given(VALUES)
 def test_values_round_trip(value):
     """Values, types and order survive at every level."""
@@ -57,7 +56,6 @@ def test_values_round_trip(value):
     assert data == encode(decode(data), bytes_max=1 << 20)
 
 
-@settings(max_examples=100)
 @given(VALUES, st.data())
 def test_a_cut_encoding_is_refused(value, data):
     """No encoding is the beginning of another one."""
@@ -69,7 +67,6 @@ def test_a_cut_encoding_is_refused(value, data):
         decode(encoded + b"N")
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=40) | st.lists(st.sampled_from(b"NTFifsb!ltd\0\1\2")).map(bytes))
 def test_any_bytes_are_the_one_encoding_of_a_value_or_refused(data):
     """Decoding raises only ValueError, and every value has exactly one encoding."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum.machine.session_snapshot import Image, Limits, Row, pack, unpack
@@ -63,7 +63,6 @@ def test_more_sessions_than_there_may_be_are_refused():
         unpack(pack(Image(LIMITS, 100, rows)))
 
 
-@settings(max_examples=100)
 @given(st.integers(18, len(pack(IMAGE)) - 1), st.integers(1, 255))
 def test_a_changed_byte_makes_another_sound_table_or_none(position, change):
     """No other error is raised, and no table has two encodings."""

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum import CommandMachine, ConfigError, Entries, Entry, Failed, Kind, WithoutResult
@@ -451,7 +451,6 @@ def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
     return log
 
 
-@settings(max_examples=100, deadline=None)
 @given(logs(), st.integers(0, 2**32))
 def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
     """Results and snapshots are equal for any run boundaries and any restores between them."""
@@ -479,7 +478,6 @@ def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
     assert snapshot_bytes(singly) == snapshot_bytes(cut)
 
 
-@settings(max_examples=100, deadline=None)
 @given(st.lists(st.binary(max_size=40).map(lambda rest: MAGIC + rest), min_size=1, max_size=8))
 def test_no_envelope_makes_it_raise(payloads):
     """Whatever follows the magic, there is an answer for each entry, and the state stays sound."""

@@ -6,7 +6,7 @@ import tracemalloc
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from quorum.config import Config
@@ -161,7 +161,6 @@ def test_arbitrary_bytes_raise_protocol_error_only(data: bytes) -> None:
     assert message == decode(encode(message))
 
 
-@settings(max_examples=100)
 @given(MESSAGES, st.data())
 def test_mutated_messages_raise_protocol_error_only(message: Message, data: st.DataObject) -> None:
     """Any changed byte and any cut gives ProtocolError or another message, never anything else."""

@@ -144,7 +144,7 @@ async def cluster(nursery, autojump_clock):
     return cluster
 
 
-async def test_nothing_new_is_written_before_the_upgrade(cluster):
+async def test_nothing_new_is_written_before_the_upgrade(cluster, autojump_clock):
     """That holds for the log and the snapshot, also in the first call after a restart."""
     ann = await cluster.start(New, "ann")
     for words, call in (
@@ -171,7 +171,7 @@ async def test_nothing_new_is_written_before_the_upgrade(cluster):
     assert await stored("bob") == await stored("ann")
 
 
-async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster):
+async def test_a_server_goes_back_after_a_snapshot_of_the_new_release(cluster, autojump_clock):
     """An old server that was away restores that snapshot, too."""
     ann = await cluster.start(New, "ann")
     await ann.do(New.add, NewJob("second"))
@@ -226,7 +226,7 @@ async def test_a_new_field_that_changes_too_early_is_not_saved(nursery, autojump
         await ann.server.take_snapshot()
 
 
-async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster):
+async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster, autojump_clock):
     """The server neither knows the leader then, nor the version in force."""
     await cluster.start(New, "ann", "bob")
     with pytest.raises(ChangeRefused):
@@ -238,7 +238,7 @@ async def test_upgrade_and_new_commands_work_just_after_a_restart(cluster):
     assert [job, job] == await cluster.replicas["cem"].read(lambda it: it.jobs)
 
 
-async def test_an_upgrade_is_refused_just_after_a_rollback(cluster):
+async def test_an_upgrade_is_refused_just_after_a_rollback(cluster, autojump_clock):
     """The leader still has the server's report from before its restart."""
     await cluster.start(New, *NAMES)
     await cluster.names()
@@ -249,7 +249,7 @@ async def test_an_upgrade_is_refused_just_after_a_rollback(cluster):
         await leader.upgrade(2)
 
 
-async def test_each_migration_runs_once(cluster):
+async def test_each_migration_runs_once(cluster, autojump_clock):
     """Versions are skipped and repeated; servers replay, restore, and receive a snapshot."""
     ann = await cluster.start(New, *NAMES)
     await cluster.names()

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.config import Config
@@ -303,7 +303,6 @@ lists = st.dictionaries(
 )
 
 
-@settings(max_examples=100, deadline=None)
 @given(lists, lists)
 def test_an_exchange_makes_the_live_members_of_two_lists_equal(
     left: dict[str, tuple[int, Health]], right: dict[str, tuple[int, Health]]

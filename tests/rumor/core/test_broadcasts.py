@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.broadcasts import TURNS, Backlog, Priority
@@ -71,7 +71,6 @@ def test_new_updates_are_marked() -> None:
     assert marks == [{Priority.DEATH}, set()]
 
 
-@settings(max_examples=100)
 @given(
     st.dictionaries(st.text(max_size=3), st.binary(min_size=1, max_size=40), max_size=60),
     st.integers(40, 200),

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.config import Config
@@ -85,7 +85,6 @@ huge = st.builds(
 )
 
 
-@settings(max_examples=100)
 @given(st.lists(st.tuples(st.one_of(anything, huge), numbers | st.floats(0, ROUND_TRIP_MAX))))
 def test_the_point_stays_finite_whatever_is_measured(
     measured: list[tuple[Coordinate, float]],

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config
@@ -307,7 +307,6 @@ def test_an_answer_by_way_of_a_suspect_keeps_to_the_size_of_datagrams() -> None:
     assert size <= DATAGRAM_BYTES_MIN - ENVELOPE_BYTES_MAX
 
 
-@settings(max_examples=100)
 @given(
     st.lists(st.text(max_size=40), max_size=40),
     st.lists(st.tuples(st.text(max_size=40), st.text(max_size=40)), max_size=20),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.schedule import Schedule
@@ -41,7 +41,6 @@ def test_a_cancelled_deadline_never_fires() -> None:
     assert "a" not in schedule
 
 
-@settings(max_examples=100)
 @given(
     st.lists(
         st.tuples(st.sampled_from(["set", "cancel", "pop"]), st.integers(0, 5), st.integers(0, 9)),

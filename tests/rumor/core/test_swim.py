@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 from attrs import evolve
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.config import Config
@@ -227,7 +227,6 @@ def play(history: list[tuple[float, list[Event]]], *, leaves: bool) -> list[list
     return effects
 
 
-@settings(max_examples=100, deadline=None)
 @given(histories, st.booleans())
 def test_any_input_is_handled_deterministically(
     history: list[tuple[float, list[Event]]], leaves: bool

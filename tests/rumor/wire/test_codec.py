@@ -156,7 +156,6 @@ replies: st.SearchStrategy[Reply] = st.one_of(
 )
 
 
-@settings(max_examples=100)
 @given(messages, st.lists(items, max_size=6))
 def test_datagrams_round_trip(message: Message, gossip: list[GossipItem]) -> None:
     """Unpacking what was packed gives the same values."""
@@ -207,7 +206,6 @@ def feed(data: bytes) -> None:
             decode(OFFER + data)
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
     """The input is random, with and without a valid header."""
@@ -216,7 +214,6 @@ def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
     feed(HEAD + b"\x82" + data)
 
 
-@settings(max_examples=100)
 @given(trees, trees)
 def test_well_formed_nonsense_raises_nothing_but_protocol_error(head: Any, tail: Any) -> None:
     """The input is valid CBOR with another structure."""
@@ -225,7 +222,6 @@ def test_well_formed_nonsense_raises_nothing_but_protocol_error(head: Any, tail:
     feed(HEAD + cbor2.dumps([[4], [[0, head, tail, 1, b"", 1]]]))
 
 
-@settings(max_examples=100)
 @given(messages, st.lists(updates, max_size=3), st.data())
 def test_a_changed_byte_raises_nothing_but_protocol_error(
     message: Message, gossip: list[Update], data: st.DataObject

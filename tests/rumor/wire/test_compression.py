@@ -7,7 +7,7 @@ import zlib
 
 import cbor2
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from rumor.core.messages import Alive, Gossip, Peer, Push
@@ -30,7 +30,6 @@ MESSAGE = encode(Gossip())
 GOSSIP = [encode(Alive(f"member-{i}", ("10.0.0.1", i + 1), 0, b"")) for i in range(30)]
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=2_000), st.integers(1, 30))
 def test_compressed_data_round_trips_and_is_shorter(data: bytes, times: int) -> None:
     """Data that would not shrink stays uncompressed."""
@@ -122,7 +121,6 @@ def test_hostile_bytes_are_a_protocol_error(data: bytes) -> None:
             unpack(OFFER + hostile)
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=200), st.integers(0, 300), st.integers(1, 255))
 def test_arbitrary_bytes_raise_nothing_but_protocol_error(
     data: bytes, place: int, change: int

@@ -7,7 +7,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from rumor.core.messages import Address
@@ -213,7 +213,6 @@ def test_no_packet_is_lost_while_the_key_is_changed() -> None:
         guards[0].open(guard(9).seal(b"x", A), B)
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=200))
 @example(b"")
 @example(b"\2" + bytes(60))
@@ -227,7 +226,6 @@ def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
         one.open_frame(data, purpose=b"request", bound=b"")
 
 
-@settings(max_examples=100)
 @given(st.binary(max_size=80))
 def test_whatever_a_key_sealed_raises_nothing_but_protocol_error(plain: bytes) -> None:
     """Invalid data from a sender that has the key does no harm."""
@@ -238,7 +236,6 @@ def test_whatever_a_key_sealed_raises_nothing_but_protocol_error(plain: bytes) -
         assert one.open(b"\2" + nonce + sealed, A).data is None
 
 
-@settings(max_examples=100)
 @given(st.lists(st.integers(0, 3 * WINDOW), max_size=60))
 def test_the_window_takes_each_counter_once(counters: list[int]) -> None:
     """Counters older than the window are refused."""

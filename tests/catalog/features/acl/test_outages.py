@@ -80,7 +80,7 @@ async def is_healthy(cluster) -> bool:
     return bool((await user(cluster, "s1", ROOT).lookup("web")).instances)
 
 
-async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster):
+async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster, autojump_clock):
     """The agent removes it, and a heartbeat with a new token brings it back."""
     token = await create(cluster, WRITE_WEB, "first")
     await create(cluster, WRITE_WEB, "second")
@@ -96,7 +96,7 @@ async def test_a_dead_instance_goes_out_of_use_after_its_token(cluster):
     assert not await is_healthy(cluster)
 
 
-async def test_the_token_of_the_agent_may_end_too(cluster):
+async def test_the_token_of_the_agent_may_end_too(cluster, autojump_clock):
     """The tokens of the service and of its deregistration are enough."""
     await create(cluster, WRITE_WEB | READ_NODES, "web")
     web = user(cluster, "c1", "web")
@@ -108,7 +108,7 @@ async def test_the_token_of_the_agent_may_end_too(cluster):
     assert not await is_healthy(cluster)
 
 
-async def test_a_deleted_token_registers_nothing_new(cluster):
+async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     """The client agent still has it in its cache, and must not use another token instead."""
     token = await create(cluster, WRITE_WEB, "old")
     await user(cluster, "c1", ROOT).register(Service("web"))
@@ -122,7 +122,9 @@ async def test_a_deleted_token_registers_nothing_new(cluster):
 
 
 @pytest.mark.parametrize("idle", [1.0, 600.0], ids=["idle", "in-use"])
-async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(cluster, monkeypatch, idle):
+async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
+    cluster, monkeypatch, idle, autojump_clock
+):
     """It asks first, or it has noticed the deletion in the background."""
     monkeypatch.setattr(resolver, "IDLE_SECONDS", idle)
     monkeypatch.setattr(resolver, "KNOWN_SECONDS", 4.0)
@@ -134,7 +136,7 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(cluster, m
         await user(cluster, "c1", "old").ask(LocalServices())
 
 
-async def test_holding_a_service_needs_the_permission_to_write_it(cluster):
+async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autojump_clock):
     """Its end could give the service the definition of another owner."""
     await user(cluster, "c1", ROOT).register(Service("web"))
     with pytest.raises(PermissionDenied):
@@ -143,7 +145,9 @@ async def test_holding_a_service_needs_the_permission_to_write_it(cluster):
 
 @pytest.mark.parametrize("replication", ["raft", "gossip"])
 @pytest.mark.parametrize("rules", [None, READ_NODES, WRITE_WEB], ids=["anonymous", "node", "web"])
-async def test_a_missing_permission_is_not_a_missing_service(agent, make_token, replication, rules):
+async def test_a_missing_permission_is_not_a_missing_service(
+    agent, make_token, replication, rules, autojump_clock
+):
     """Python and DNS fail; HTTP gives Consul's answer, and says that it is filtered."""
     await agent.with_token(ROOT).register(Service("web", replication=replication))
     secret = await make_token(agent, rules) if rules else ""
@@ -161,7 +165,9 @@ async def test_a_missing_permission_is_not_a_missing_service(agent, make_token, 
     assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
 
 
-async def test_permissions_survive_a_restart_without_servers(agents, acl, eventually, tmp_path):
+async def test_permissions_survive_a_restart_without_servers(
+    agents, acl, eventually, tmp_path, autojump_clock
+):
     """The agent starts although its seed is down, and its file has no secret."""
     secret = str(uuid4())
     acl = evolve(acl, initial_management=secret, agent=secret)

@@ -53,7 +53,9 @@ async def rcode(catalog, name: str) -> Rcode:
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
-async def test_a_former_gossip_service_is_not_reported_as_empty(cluster, pair, has_asked):
+async def test_a_former_gossip_service_is_not_reported_as_empty(
+    cluster, pair, has_asked, autojump_clock
+):
     """Not even if the last answer of the servers had no instance."""
     provider, consumer = pair
     await provider.register(WEB)
@@ -71,7 +73,7 @@ async def test_a_former_gossip_service_is_not_reported_as_empty(cluster, pair, h
     assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
 
 
-async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair):
+async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair, autojump_clock):
     """The agent has never heard of the Raft instance, which is the only one that matches."""
     provider, consumer = pair
     await provider.register(Service("web", "stored", tags=["a"]))
@@ -86,7 +88,9 @@ async def test_a_selection_from_a_partial_result_is_not_empty(cluster, pair):
     assert Rcode.SERVFAIL == await rcode(consumer, "web.service")
 
 
-async def test_dns_finds_gossip_services_and_their_nodes_without_servers(cluster, pair):
+async def test_dns_finds_gossip_services_and_their_nodes_without_servers(
+    cluster, pair, autojump_clock
+):
     """It does so at once, and later, in any spelling."""
     provider, consumer = pair
     await provider.register(WEB)
@@ -98,7 +102,9 @@ async def test_dns_finds_gossip_services_and_their_nodes_without_servers(cluster
         await trio.sleep(2)
 
 
-async def test_a_subscriber_sees_the_last_instance_go_without_servers(cluster, pair):
+async def test_a_subscriber_sees_the_last_instance_go_without_servers(
+    cluster, pair, autojump_clock
+):
     """Lookups fail from then on, but the instance must not stay in use."""
     provider, consumer = pair
     await provider.register(WEB)
@@ -112,7 +118,7 @@ async def test_a_subscriber_sees_the_last_instance_go_without_servers(cluster, p
 
 
 @pytest.mark.parametrize("query", [Lookup("web"), Services(), Nodes(), Checks()], ids=type)
-async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query):
+async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query, autojump_clock):
     """It waits while nothing changes, misses no change, and its index never goes back."""
     await pair[0].register(Service("web", "gone", replication="gossip"))
     await pair[0].deregister("gone")  # the other agent never sees it
@@ -136,7 +142,7 @@ async def test_a_reader_can_wait_at_one_agent_after_the_other(pair, query):
             index = reply.index
 
 
-async def test_a_reader_can_change_agents_without_servers(cluster, pair):
+async def test_a_reader_can_change_agents_without_servers(cluster, pair, autojump_clock):
     """Only one of the agents has an answer of the servers."""
     await pair[0].register(WEB)
     await trio.sleep(1)
@@ -147,7 +153,9 @@ async def test_a_reader_can_change_agents_without_servers(cluster, pair):
     assert waited.cancelled_caught
 
 
-async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(pair):
+async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
+    pair, autojump_clock
+):
     """All of them get the state of those checks."""
     provider, consumer = pair
     tags = [f"traefik.http.routers.{number}.rule={'x' * 60}" for number in range(8)]

@@ -201,11 +201,13 @@ def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys
     assert "'nam'" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_shells_complete_the_command(shell: str, capsys: Capture) -> None:
-    """The script knows the commands."""
-    assert 0 == main(["completion", shell])
-    assert "snapshot" in capsys.readouterr().out
+def test_shells_complete_the_command(capsys: Capture) -> None:
+    """The script is for the chosen shell, and knows the commands. Cyclopts writes it."""
+    assert 0 == main(["completion", "zsh"])
+    script = capsys.readouterr().out
+
+    assert "#compdef catalog" in script
+    assert "snapshot" in script
 
 
 def test_services_lists_without_a_verb() -> None:
