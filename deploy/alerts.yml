@@ -31,3 +31,7 @@ groups:
         for: 5m
         annotations:
           summary: "{{ $labels.agent }} has critical health checks; its log has the reason"
+      - alert: CertificateExpiresSoon
+        expr: catalog_certificate_expiry_seconds < 30 * 86400
+        annotations:
+          summary: "{{ $labels.agent }}: a certificate ({{ $labels.protocol }}, {{ $labels.certificate }}) has less than 30 days left; its log names the file"

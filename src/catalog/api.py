@@ -23,7 +23,14 @@ import trio
 
 from catalog.client import Registry, Scoped
 from catalog.config.tls import Trust
-from catalog.errors import CatalogError, Indeterminate, NotRegistered, Refused, Unavailable
+from catalog.errors import (
+    CatalogError,
+    Indeterminate,
+    NotRegistered,
+    PermissionDenied,
+    Refused,
+    Unavailable,
+)
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
@@ -192,7 +199,8 @@ class Catalog(Registry):
         Several processes may register the same ID, such as the workers of a web server, or an old
         and a new release. The service stays until the last of their blocks ends, and has the
         definition of the newest one that is left. A process that is killed counts as ended. The
-        registration is repeated after a restart of the agent.
+        registration is repeated after a restart of the agent. The end of the block removes it even
+        if the token has expired meanwhile.
 
         Leaving takes two seconds at most. If the agent cannot be reached then, or if the last
         process is killed, the service stays registered: a TTL check with
@@ -238,8 +246,9 @@ class Catalog(Registry):
     async def _deregister(self, service_id: str, owner: str) -> None:
         with (
             trio.move_on_after(DEREGISTER_SECONDS, shield=True),
-            # Another client removed it, or the agent will remove it shortly.
-            suppress(NotRegistered, Unavailable, Indeterminate),
+            # Another client removed it, or the agent will remove it shortly. A token is denied only
+            # if the service is not this owner's.
+            suppress(NotRegistered, Unavailable, Indeterminate, PermissionDenied),
         ):
             await self.ask(Deregister(service_id, owner=owner))
 

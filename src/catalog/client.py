@@ -144,8 +144,10 @@ class Scoped(Registry):
 
     def __init__(self, inner: Registry, **fields: str) -> None:
         Request(**fields)  # raises an error for invalid names
-        self._inner = inner
-        self._fields = fields
+        self._inner: Registry = inner
+        self._fields: dict[str, str] = fields
+        if isinstance(inner, Scoped) and inner._fields:  # the later token or data centre counts
+            self._inner, self._fields = inner._inner, inner._fields | fields  # noqa: SLF001 - its own class
         self.nursery = inner.nursery
         self.random = inner.random
         self.is_remote = inner.is_remote

@@ -22,6 +22,7 @@ from attrs import evolve
 
 import quorum
 from catalog.client import Registry
+from catalog.cluster.certificate_expiry import CertificateExpiry
 from catalog.cluster.keyring import change_keys
 from catalog.cluster.leader_hint import LeaderHint
 from catalog.cluster.membership import Membership
@@ -116,7 +117,11 @@ class RunningNode(Registry):
         self._exits = exits
         self._trust = trust
         self._reload = reload
-        self._parts: list[Part] = []
+        self.certificates = CertificateExpiry(config.name, wall_clock)
+        """Warns before certificates expire; an interface adds those of its own port."""
+        if trust is not None:
+            self.certificates.watch("RPC", trust.certificates)
+        self._parts: list[Part] = [self.certificates]
         for feature in features:
             for construct in feature.on_agent:
                 self._parts.append(construct(self))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import ssl
-from collections.abc import Callable
+from base64 import b64decode
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from os import PathLike
@@ -11,11 +13,27 @@ from pathlib import Path
 from typing import Any, TypeAlias
 
 import trio
+from attrs import frozen
 
 FilePath: TypeAlias = str | PathLike[str]
 
 HANDSHAKE_ROUNDS = 2
 """The number of exchanges in the in-memory handshake; TLS 1.3 needs one round trip."""
+PEM_CERTIFICATE = re.compile(
+    rb"-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----(.*?)-----END", re.DOTALL
+)
+DER_LONG_FORM, DER_SEQUENCE, DER_UTC_TIME = 0x80, 0x30, 0x17
+FIRST_UTC_YEAR = "50"
+"""Years with two digits are those from 1950 to 2049 (RFC 5280, 4.1.2.5.1)."""
+
+
+@frozen
+class Expiry:
+    """The time at which the first of the certificates in a file expires."""
+
+    file: FilePath
+    time: datetime
+    is_authority: bool
 
 
 class Certificates:
@@ -64,7 +82,17 @@ class Certificates:
         client = self._context(ssl.PROTOCOL_TLS_CLIENT)
         server = self._context(ssl.PROTOCOL_TLS_SERVER)
         server.num_tickets = 0  # sessions are not resumed
+        self._expiries = tuple(
+            Expiry(file, min(_expiry_times(file)), is_authority)
+            for file, is_authority in ((self._certificate, False), (self._authority, True))
+            if file is not None
+        )
         self._client, self._server, self._used = client, server, state
+
+    def expiries(self) -> tuple[Expiry, ...]:
+        """Return the expiry of the certificate and of the authority that are in use."""
+        self._follow_changes()
+        return self._expiries
 
     def inspect_own(self) -> tuple[tuple[str, ...], datetime]:
         """Return the names in our own certificate (see `certificate_names`), and when it expires.
@@ -112,6 +140,35 @@ class Certificates:
             context.verify_mode = ssl.CERT_REQUIRED
             context.load_verify_locations(cafile=self._authority)
         return context
+
+
+def _expiry_times(file: FilePath) -> Iterator[datetime]:
+    """Yield the field `notAfter` of each certificate in a file (RFC 5280, 4.1).
+
+    The module `ssl` decodes only the certificates that it has accepted in a handshake.
+    """
+    for text in PEM_CERTIFICATE.findall(Path(file).read_bytes()):
+        (_, certificate), *_ = _der_values(b64decode(text))
+        (_, signed), *_ = _der_values(certificate)
+        _algorithm, _issuer, validity, *_ = (
+            content for tag, content in _der_values(signed) if tag == DER_SEQUENCE
+        )
+        _, (tag, not_after) = _der_values(validity)
+        digits = not_after.decode()
+        if tag == DER_UTC_TIME:
+            digits = ("19" if digits >= FIRST_UTC_YEAR else "20") + digits
+        yield datetime.strptime(digits, "%Y%m%d%H%M%S%z")
+
+
+def _der_values(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each value (X.690, 8.1); raise `ValueError` if cut off."""
+    while data:
+        (tag, size), start = data[:2], 2
+        if size >= DER_LONG_FORM:
+            start += size - DER_LONG_FORM
+            size = int.from_bytes(data[2:start])
+        yield tag, data[start : start + size]
+        data = data[start + size :]
 
 
 def certificate_names(connection: trio.SSLStream[Any] | ssl.SSLObject) -> tuple[str, ...]:

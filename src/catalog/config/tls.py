@@ -70,9 +70,9 @@ class Trust:
     """Its private key, not encrypted."""
     names: tuple[str, ...] = field(default=(), kw_only=True)
     """The names that `check_own` expects in the certificate."""
-    _certificates: Certificates = field(init=False, repr=False, eq=False)
+    certificates: Certificates = field(init=False, repr=False, eq=False)
 
-    @_certificates.default
+    @certificates.default
     def _load(self) -> Certificates:
         try:
             return Certificates(self.cert, self.key, self.ca)
@@ -84,13 +84,13 @@ class Trust:
 
     async def dial(self, stream: trio.SocketStream) -> SecureStream:
         """Start TLS as the caller; raise `ProtocolError` unless the certificate is valid."""
-        secure = trio.SSLStream(stream, self._certificates.client_context(), https_compatible=True)
+        secure = trio.SSLStream(stream, self.certificates.client_context(), https_compatible=True)
         await shake_hands(secure, ProtocolError)
         return secure
 
     async def accept(self, stream: trio.SocketStream) -> SecureStream:
         """Start TLS as the callee; raise `ProtocolError` unless the certificate is valid."""
-        context = self._certificates.server_context()
+        context = self.certificates.server_context()
         secure = trio.SSLStream(stream, context, server_side=True, https_compatible=True)
         await shake_hands(secure, ProtocolError)
         return secure

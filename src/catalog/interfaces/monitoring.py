@@ -7,12 +7,14 @@ from datetime import datetime
 from typing import Any, Final
 
 import trio
+from attrs import evolve
 from cattrs import Converter
 
 from catalog import Catalog
 from catalog.cluster.operator import Health, ServerHealth
 from catalog.errors import CatalogError
 from catalog.features.history.requests import Overview, OverviewReport
+from quorumkit.addresses import format_address
 
 HEALTH_SECONDS_MAX: Final = 0.25
 """A leader that takes longer may have failed, and the overview must not wait for the next one."""
@@ -21,13 +23,24 @@ to_json: Final = Converter().unstructure
 
 
 async def load_overview(catalog: Catalog, request: Overview) -> dict[str, Any]:
-    """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag."""
+    """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
+
+    Each node also has `endpoint`: its address with the port, if that is known.
+    """
     report = await catalog.ask(request)
     health: dict[str, ServerHealth] = {}
     if report.operator and report.leader is not None:
         with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):
-            health = {one.name: one for one in (await catalog.ask(Health())).servers}
-    return {**to_json(report), "servers": _servers(report, health)}
+            found = await catalog.ask(Health())
+            health = {one.name: one for one in found.servers}
+            # The leader also knows the servers that are alive but do not keep up.
+            tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
+            report = evolve(report, failure_tolerance=tolerance)
+    overview = to_json(report)
+    for node in overview["nodes"]:
+        host, port = node["address"], node["port"]
+        node["endpoint"] = host if port is None else format_address((host, port))
+    return {**overview, "servers": _servers(report, health)}
 
 
 def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[dict[str, Any]]:

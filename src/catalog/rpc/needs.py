@@ -97,6 +97,11 @@ class Caller:
     """The accessor ID of the caller's token."""
 
     @property
+    def fingerprint(self) -> int:
+        """A number that changes with the caller's permissions, and is the same on all servers."""
+        return 0
+
+    @property
     def filtered(self) -> bool:
         """True if something was hidden from the caller, and the caller may know that."""
         return False

@@ -132,6 +132,8 @@ class WatchSession:
         """Set when there is something to send."""
         self._current = -inf
         """When the server was last known to have no further changes."""
+        self._permissions: int | None = None
+        """See `WatchBatch.permissions`."""
 
     async def follow(self, request: Watch, receiver: Receiver) -> None:
         """See `Transport.follow`."""
@@ -209,6 +211,9 @@ class WatchSession:
     def _take(self, answer: WatchBatch, asked: float) -> None:
         if not answer.known:
             raise Unavailable("another server answers now, or an answer was lost")
+        if self._permissions not in (None, answer.permissions):
+            raise Unavailable("the permissions have changed, so each subscription asks again")
+        self._permissions = answer.permissions
         self._id = answer.session or self._id
         # The answer has aged in transit, or while this process was paused. Only the time that the
         # server held the request is known, so count all the rest as the return trip.

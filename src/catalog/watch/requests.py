@@ -29,11 +29,14 @@ class WatchUpdate:
     """Identifies the log that the indexes belong to; it changes with each new bootstrap."""
     held: float = 0.0
     """Seconds for which the server held the request; the remaining time was spent on the way."""
+    permissions: int = 0
+    """The `Caller.fingerprint` by which the delta was filtered."""
 
     def visible_to(self, caller: Caller) -> WatchUpdate:
         """See `Feed.visible`."""
         assert self.delta.feed is not None, "the server that made a delta filters it"
-        return evolve_unchecked(self, delta=self.delta.feed.visible(self.delta, caller))
+        delta = self.delta.feed.visible(self.delta, caller)
+        return evolve_unchecked(self, delta=delta, permissions=caller.fingerprint)
 
 
 def _needs_of_watch(request: Watch, server: Any) -> Iterable[Need]:
@@ -80,6 +83,8 @@ class WatchBatch:
     error. The others continue."""
     session: str = ""
     """The ID for all further requests; only the last result of the first poll has it."""
+    permissions: int = 0
+    """See `WatchUpdate.permissions`; it also concerns the subscriptions without changes."""
 
     def visible_to(self, caller: Caller) -> WatchBatch:
         """Decide about each update: a server keeps subscriptions for longer than one request."""
@@ -89,7 +94,9 @@ class WatchBatch:
                 updates.append((number, update.visible_to(caller)))
             except PermissionDenied as error:
                 failed.append((number, *fault_of(error)))
-        return evolve_unchecked(self, updates=tuple(updates), failed=tuple(failed))
+        return evolve_unchecked(
+            self, updates=tuple(updates), failed=tuple(failed), permissions=caller.fingerprint
+        )
 
 
 @request(needs=FILTERED)

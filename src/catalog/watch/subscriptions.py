@@ -5,7 +5,8 @@ into that copy. After an error it asks again. Any server can continue, because t
 the index.
 
 If the reader is slow, changes wait up to a limit. Beyond that they are dropped, and the reader gets
-the whole state again.
+the whole state again. If its permissions change, it asks for all rows again, and the reader gets
+the difference.
 """
 
 from __future__ import annotations
@@ -73,6 +74,10 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         """The time at which the last answer was current."""
         self._epoch = ""
         """See `WatchUpdate.epoch`."""
+        self._permissions = 0
+        """Those by which the copy was filtered; see `WatchUpdate.permissions`."""
+        self._needs_all_rows = True
+        """True if the next request asks for all rows, and not for changes."""
         self._changes: deque[C] = deque()
         self._needs_snapshot = False
         """True if the reader gets the whole state next."""
@@ -161,7 +166,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         paused = trio.current_time() - self._last_answer > SIGN_OF_LIFE_SECONDS
         wait = self._transport.wait if self.connected and not paused else INTERVAL_SECONDS_MIN
         try:
-            await self._request(self._copy.index if self.known else None, wait)
+            await self._request(None if self._needs_all_rows else self._copy.index, wait)
         except (CatalogError, ValueError) as error:
             self._contact = self._last_contact()  # the transport forgets it when it reconnects
             if self.connected:
@@ -180,10 +185,14 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         """See `catalog.watch.multiplexer.Receiver`."""
         if self.known and update.epoch != self._epoch:
             self._copy.replace((), 0)
-            self.known, self._contact = False, -inf
+            self.known, self._needs_all_rows, self._contact = False, True, -inf
             raise OutOfStep("the cluster was bootstrapped again; requesting the full state")
+        if update.delta.since is not None and update.permissions != self._permissions:
+            self._needs_all_rows = True
+            return False
         self._epoch = update.epoch
         self._report(self._absorb(update.delta), asked + update.held, update.age)
+        self._permissions = update.permissions
         return self._has_task
 
     def _absorb(self, delta: Delta) -> Iterable[RowChange[Row]] | None:
@@ -205,6 +214,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         if not self.connected:
             self._pauses = pauses(*RETRY_SECONDS, self._random)
         self.known, self.connected, self._refusal = True, True, None
+        self._needs_all_rows = False
 
     def _enqueue(self, changes: Sequence[C]) -> None:
         if len(self._changes) + len(changes) > CHANGES_WAITING_MAX:

@@ -6,6 +6,7 @@ also those of the one that has the tokens. Three promises are checked:
 
 * `NotKnown`: a living service is never reported as having no instances, also without a permission.
 * `NoServer`: an agent that has seen a gossip service finds it at all times, without a long wait.
+  While only the other data centre is away, this holds for all services.
 * `Dead`: an instance that has died goes out of use, although its token was deleted.
 """
 
@@ -95,12 +96,13 @@ def _play(world: World, lans: list[Lan], users: Users, outages: int) -> None:
         lan = lans[number % len(lans)]
         servers = [site for site in world.within(lan).values() if site.is_server]
         _interrupt(world, servers if number < len(lans) else random.sample(servers, 1))
-        users.is_dying = True
+        users.is_dying, users.has_servers = True, lan is not lans[-1]
         world.run(random.uniform(5.0, OUTAGE_SECONDS - 5.0))
         users.dead.add("spread-mortal")
         world.kill(sites["c3"])
         world.start(sites["c3"])
         world.run(OUTAGE_SECONDS / 2)
+        users.has_servers = False
         for site in servers:
             world.thaw(site)
             world.start(site)
@@ -124,6 +126,8 @@ class Users:
 
     def __init__(self, counts: Counter[str]) -> None:
         self.is_ready = self.is_dying = self.must_answer = False
+        self.has_servers = False
+        """True while only the servers of the other data centre are away."""
         self.dead: set[str] = set()
         self._counts = counts
 
@@ -177,8 +181,9 @@ class Users:
     async def _poll(self, agent: Agent, way: str, find: Find, name: str) -> None:
         while name == "spread-once" and not self.is_dying:  # noqa: ASYNC110 - as in `consume`
             await trio.sleep(0.5)  # so the agent has no earlier answer
-        needs_no_server = name == "spread" and way != "stranger" and agent.name == "c2"
+        is_known = way != "stranger" and agent.name == "c2"
         while True:
+            needs_no_server = is_known and (name == "spread" or self.has_servers)
             begun, was_dead, must_answer = trio.current_time(), name in self.dead, self.must_answer
             try:
                 found = await find(name)

@@ -187,6 +187,11 @@ class CheckedCaller(Caller):
         self._is_told = self.accessor != ANONYMOUS.accessor
 
     @property
+    def fingerprint(self) -> int:
+        """See `Caller.fingerprint`."""
+        return 0 if self._authorizer.report_only else self.holder.permissions.fingerprint
+
+    @property
     def filtered(self) -> bool:
         """Anonymous callers must not learn that there is more."""
         return self._is_told and not self._authorizer.report_only and self.hidden is not None

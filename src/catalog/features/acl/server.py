@@ -23,6 +23,7 @@ from catalog import (
     AccessDisabled,
     Applied,
     Handler,
+    NoLeader,
     PermissionDenied,
     Request,
     answers,
@@ -99,6 +100,8 @@ class AccessServer:
         # Without a leader, agents still need the permissions for requests that they answer alone.
         with trio.move_on_after(REFRESH_SECONDS / 2), suppress(quorum.QuorumError):
             await self._server.barrier()
+        if self._server.replica.age == inf:  # the agent must keep the permissions that it knows
+            raise NoLeader("this server has not caught up since its start; try again later")
         table, token = self._tables, self._find(request)
         place = request.valid_in or self._datacenter
         if token is None or (token.expires is not None and token.expires <= time()):

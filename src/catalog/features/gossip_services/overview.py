@@ -11,11 +11,13 @@ from attrs import define, evolve
 from catalog import Guard, Handler, unpacked
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.history.overview import failing_first, member_problems, summarize
+from catalog.features.history.problems import certificate_problems
 from catalog.features.history.requests import NodeSummary, Overview, OverviewReport, ServiceSummary
 from catalog.features.services.checks import worst
 
 if TYPE_CHECKING:
     from catalog import KnownAgents
+    from catalog.cluster.certificate_expiry import CertificateExpiry
 
 
 @define(eq=False)
@@ -28,6 +30,7 @@ class MergedOverview:
     """`None` in a cluster without servers."""
     _guard: Guard
     _wall_clock: Callable[[], float]
+    _certificates: CertificateExpiry
 
     async def overview(self, request: Overview) -> Any:
         """Return the overview, after waiting for a change of either part."""
@@ -65,10 +68,11 @@ class MergedOverview:
         for name, one in self._agents.known.items():
             if may_read("node", name):
                 own = member_problems(name, one.health)
+                if name == self._agents.me.name:
+                    own += certificate_problems(self._certificates, name)
                 status = worst(problem.status for problem in own)
-                nodes.append(
-                    NodeSummary(name, one.address[0], "client", one.health.value, status, None, ())
-                )
+                (host, port), health = one.address, one.health.value
+                nodes.append(NodeSummary(name, host, "client", health, status, None, (), port))
                 problems += own
         return OverviewReport(
             version="0",

@@ -112,6 +112,8 @@ class MergedReads:
             return self._find(request)  # there is nothing to protect
         caller = await self._node.guard.caller(request)
         local = self._find(evolve_unchecked(request, caller=caller)).visible_to(caller)
+        if raft.cached:  # the servers have filtered it by earlier permissions
+            raft = raft.visible_to(caller)
         index = raft.index + local.index
         value = union(raft.value, local.value, near=getattr(request, "near", ""))
         if isinstance(request, Lookup):

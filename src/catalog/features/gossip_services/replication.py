@@ -38,7 +38,7 @@ class GossipReplication(Publishing):
         elif kind is Overview:
             servers = None if self._serverless else route
             merged = MergedOverview(
-                view, node.agents, servers, node.guard, node.wall_clock
+                view, node.agents, servers, node.guard, node.wall_clock, node.certificates
             ).overview
         else:
             return route

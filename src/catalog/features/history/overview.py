@@ -85,8 +85,15 @@ class OverviewServer(Part):
             tuple(islice(events, EVENTS_SHOWN)),
             next(reversed(db[TIMELINE].events[HistoryKind.RAFT]), None),
             operator=request.caller.may(Need("operator", READ)),
+            failure_tolerance=None if server.leader is None else self._failure_tolerance(),
         )
         return failing_first(report)
+
+    def _failure_tolerance(self) -> int:
+        """Return how many voters are alive beyond a majority, as far as gossip knows."""
+        voters, known = self._server.raft.statistics().members.voters, self._agents.known
+        alive = sum(name in known and known[name].health is MemberHealth.ALIVE for name in voters)
+        return max(0, alive - (len(voters) // 2 + 1))
 
     def _version(self) -> str:
         server, index = self._server.raft, self._server.db[TIMELINE].index
@@ -115,7 +122,7 @@ class OverviewServer(Part):
 
     def _node(self, view: NodeView, status: Status) -> NodeSummary:
         db, node, health = self._server.db, view.node, self._health(view)
-        agent = db[TIMELINE].agents.get(node.name)
+        agent, member = db[TIMELINE].agents.get(node.name), self._agents.known.get(node.name)
         return NodeSummary(
             node.name,
             node.address,
@@ -124,6 +131,7 @@ class OverviewServer(Part):
             status,
             None if agent is None else agent.started_ms,
             next((one.vector for one in db[COORDINATE_TABLE].where("key", node.name)), ()),
+            None if member is None else member.address[1],
         )
 
     def _node_problems(self, view: NodeView) -> Iterator[Problem]:

@@ -1,5 +1,6 @@
-"""Reports what only this agent can know: its start, a full disk, lossy links, and why it stops.
+"""Reports what only this agent can know: its start, its problems, and why it stops.
 
+The problems are a full disk, lossy links, and certificates that expire.
 These are not health checks, because they must not take the node's services out of use.
 """
 
@@ -22,6 +23,7 @@ from catalog.features.services.checks import Status
 
 if TYPE_CHECKING:
     from catalog import RunningNode
+    from catalog.cluster.certificate_expiry import CertificateExpiry
 
 
 log = logging.getLogger("catalog")
@@ -48,6 +50,7 @@ class ProblemReports(Part):
     _directory: Path | None
     _started: float
     """The start of the agent, in seconds since 1970."""
+    _certificates: CertificateExpiry
     _problems: tuple[Problem, ...] = ()
 
     @classmethod
@@ -55,14 +58,21 @@ class ProblemReports(Part):
         """Return the part for a node; without servers there is nobody to report to."""
         if node.config.serverless:
             return Part()
-        return cls(node.gossip, node.ask_as_agent, node.config.data_dir, node.wall_clock())
+        return cls(
+            node.gossip,
+            node.ask_as_agent,
+            node.config.data_dir,
+            node.wall_clock(),
+            node.certificates,
+        )
 
     async def run(self) -> None:
         """Look for problems until cancelled."""
         reported, refresh_at = None, 0.0
         while True:
-            self._problems = (*await self._disk(), *self._links())
-            found = {(one.kind, one.peer, one.status) for one in self._problems}
+            certificates = certificate_problems(self._certificates)
+            self._problems = (*await self._disk(), *certificates, *self._links())
+            found = {(one.text, one.status) for one in self._problems}
             if found != reported or (found and trio.current_time() >= refresh_at):
                 reported = found if await self._send(self._problems) else None
                 refresh_at = trio.current_time() + REFRESH_SECONDS
@@ -107,3 +117,11 @@ class ProblemReports(Part):
                 text = f"the link from {self._gossip.name} to {peer} loses packets"
                 cause = f"{lost} of the last {sent} UDP probes were lost, although {peer} is alive"
                 yield Problem("link", Status.WARNING, text, cause, peer=peer)
+
+
+def certificate_problems(certificates: CertificateExpiry, node: str = "") -> list[Problem]:
+    """Return the problem of the certificate that expires first; an agent has one of each kind."""
+    for one in certificates.warnings():
+        status = Status.CRITICAL if one.has_expired else Status.WARNING
+        return [Problem("certificate", status, one.text, one.remedy, node)]
+    return []

@@ -104,6 +104,8 @@ class NodeSummary:
     """The start of its agent, by the agent's clock."""
     vector: tuple[float, ...]
     """Its network coordinate in seconds; empty before the first measurement."""
+    port: int | None = None
+    """The port of its agent; `None` if gossip does not know the node."""
 
 
 @frozen
@@ -141,6 +143,8 @@ class OverviewReport:
     """True if the caller may also ask for `Health`."""
     serverless: bool = False
     """True if the cluster has no servers on purpose, and so no leader and no history."""
+    failure_tolerance: int | None = None
+    """The number of voters that may still fail without stopping writes; `None`: no leader."""
 
 
 @request(needs=FILTERED)

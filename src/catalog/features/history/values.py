@@ -86,7 +86,7 @@ class Problem:
     """A condition that needs an operator's attention."""
 
     kind: str = field(validator=check_name)
-    """Agents report disk, link and crash; servers add leader, node, service and flapping."""
+    """Of agents: disk, link, certificate, crash. Of servers: leader, node, service, flapping."""
     status: Status
     text: str = field(converter=shorten, validator=check_text)
     cause: str = field(default="", converter=shorten, validator=check_text)

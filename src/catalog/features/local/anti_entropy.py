@@ -171,6 +171,7 @@ class AntiEntropy:
                         known, now=now, token=before.token, keep=before.keep, owner=before.owner
                     )
                     local.registrations[service.id].retagged = before.retagged
+                    local.registrations[service.id].accepted = before.accepted
                 else:
                     local.deregister(service.id)
                 self._registrations_changed(service.id)
@@ -491,6 +492,7 @@ class AntiEntropy:
                 changed = found | changed
             changes = difference(local, stored, changed, outputs=outputs)
             written = stored_after(local, stored or {}, changed)
+            sent = {key: one.service for key in changed if (one := local.in_raft(key))}
             errors = await self._submit(changes)
             if stored is None and NODE in errors:  # without access to it, nothing is removed
                 errors |= dict.fromkeys(changed.keys() - local.registrations.keys(), errors[NODE])
@@ -502,6 +504,8 @@ class AntiEntropy:
             if key in local.registrations and key not in errors and key not in local.changed:
                 local.registrations[key].retagged = False
         self._errors |= errors
+        for key in sent.keys() - errors.keys():
+            self._note_accepted(key, sent[key])
         if errors:
             return False
         stored = stored or {}
@@ -510,6 +514,14 @@ class AntiEntropy:
         stored.update(written)
         self._stored = stored
         return True
+
+    def _note_accepted(self, key: str, service: Service | None) -> None:
+        """Note that the catalog has a definition, unless that was replaced during the write."""
+        known = self.local.registrations.get(key)
+        if known is not None and not known.accepted and known.service is service:
+            known.accepted = True
+            if known.token:
+                self._disk.version += 1
 
     def _may_register_again(self, service_id: str) -> bool:
         """Return true if a program may register this unknown service again in a moment.

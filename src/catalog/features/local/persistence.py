@@ -66,6 +66,8 @@ class SavedRegistrations:
     """IDs of the services that the agent's own process registers again by itself."""
     tokens: Mapping[str, str] = field(factory=dict, repr=False, hash=False)
     """See `Registration.token`; by service ID."""
+    accepted: tuple[str, ...] = ()
+    """The IDs of the services with a token that are `Registration.accepted`."""
 
 
 @frozen

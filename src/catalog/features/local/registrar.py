@@ -12,14 +12,23 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
-from catalog import CatalogError, Gauge, Handler, Handlers, Part, Request, handlers_of
+from catalog import (
+    CatalogError,
+    Gauge,
+    Handler,
+    Handlers,
+    Part,
+    PermissionDenied,
+    Request,
+    handlers_of,
+)
 from catalog.cluster.requests import AgentDetails, AgentInfo, Info, InspectAgent, InspectCluster
 from catalog.features.local.anti_entropy import AntiEntropy, Publisher
 from catalog.features.local.cached import LookupCache
 from catalog.features.local.checks import CheckRunner
 from catalog.features.local.persistence import open_registration_files
 from catalog.features.local.registrations import NODE, LocalState
-from catalog.features.local.requests import Registrations
+from catalog.features.local.requests import Deregister, Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
@@ -67,7 +76,9 @@ class Registrar(Registrations):
         return handlers_of(self.anti_entropy)
 
     def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
-        """Answer lookups from the cache, and add the number of services to summaries."""
+        """Answer lookups from the cache, let owners leave, and count the services for summaries."""
+        if kind is Deregister:
+            return partial(self._deregister, route)
         if kind is Lookup:
             return lambda one: route(one) if one.max_age is None else self._cache.lookup(one)
         if kind in (Info, InspectCluster, InspectAgent):
@@ -103,6 +114,17 @@ class Registrar(Registrations):
         for status in Status:
             labels = {"status": status.value}
             yield Gauge("checks", "Checks of this node by status.", checks[status], labels)
+
+    async def _deregister(self, route: Handler, request: Deregister) -> Any:
+        """Let an owner withdraw with the token that registered it, even if that is denied now."""
+        try:
+            return await route(request)
+        except PermissionDenied:
+            known = self.local.registrations.get(request.service_id)
+            if known is None or not known.is_from(request.owner, request.acl_token):
+                raise
+        log.info("the owner of service %r withdraws it with a denied token", request.service_id)
+        return await self.anti_entropy.deregister(evolve(request, acl_token=""))
 
     async def _count_services(self, route: Handler, request: Request[Any]) -> Any:
         result, count = await route(request), len(self.local.services)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from hmac import compare_digest
 from math import inf
 
 from attrs import Factory, define, evolve
@@ -54,6 +55,17 @@ class Registration:
     """The secret of the token by which it was registered. The catalog is written with it."""
     retagged: bool = False
     """True until the catalog has the tags of a repeated registration, which replace others'."""
+    accepted: bool = False
+    """True once the catalog has had this definition of the service. Until then only a cached token
+    may have permitted it, so it is written with no other token."""
+
+    def is_from(self, owner: str, token: str) -> bool:
+        """Return whether the service has the definition that an owner gave it with this token."""
+        return (
+            bool(owner)
+            and owner == self.owner
+            and compare_digest(token.encode(), self.token.encode())
+        )
 
     @property
     def states(self) -> dict[str, CheckState]:
@@ -186,6 +198,7 @@ class LocalState:
         for check_id in before:
             if check_id not in checks and check_id not in known.separate:
                 self._remove_run(known, check_id)
+        known.accepted = known.accepted and known.service == service
         known.service, known.keep, known.owner, known.token = service, keep, owner, token
         for check_id, check in checks.items():
             known.separate.pop(check_id, None)
@@ -330,6 +343,7 @@ class LocalState:
             {key: one.owner for key, one in saved.items() if one.owner},
             tuple(sorted(self.registrations.keys() - saved.keys())),
             {key: one.token for key, one in saved.items() if one.token},
+            tuple(key for key, one in saved.items() if one.token and one.accepted),
         )
 
     def restore(
@@ -340,10 +354,12 @@ class LocalState:
         Call `forget_results` later: the results are also for services that others register again.
         """
         self._results, self._maintained = results, dict(saved.maintenance)
+        accepted = set(saved.accepted)
         for service in saved.services:
             with _logged_errors(service.id):
                 owner, token = (one.get(service.id, "") for one in (saved.owners, saved.tokens))
                 self.register(service, now=now, owner=owner, token=token)
+                self.registrations[service.id].accepted = service.id in accepted
         for one in saved.checks:
             with _logged_errors(one.check.id):
                 self.register_check(one.check, one.service_id, now=now)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import trio
 
 from catalog import CatalogError, ProtocolError
@@ -44,7 +46,7 @@ class Saver:
             self._saved = version
 
     async def run(self) -> None:
-        """Save the results of checks until cancelled, and once more at the end."""
+        """Save the results of checks, and changes that nobody waits for, until cancelled."""
         local, files = self.local, self.files
         try:
             while files is not None:
@@ -52,6 +54,8 @@ class Saver:
                 results = local.results(now=trio.current_time()) if local.reported else None
                 local.reported = False
                 await trio.to_thread.run_sync(files.save_results, results)
+                with suppress(CatalogError):  # the next request that changes something reports it
+                    await self.save()
         finally:
             if self.files is not None:
                 self.files.save_results(self.local.results(now=trio.current_time()))

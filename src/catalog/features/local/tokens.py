@@ -4,6 +4,8 @@ The catalog must learn that an instance has died, whatever has happened to the t
 it. So a write that is denied is repeated with the token that last changed the registration here,
 and then, if its own token no longer exists, with that of the agent. If all are denied, an instance
 that is out of use is removed: for that the agent's token needs only its node.
+
+No other token is tried for a definition that the servers have never accepted.
 """
 
 from __future__ import annotations
@@ -88,7 +90,8 @@ class TokenWriter:
         tokens = [self._latest[key]] if key in self._latest else []
         if isinstance(denial, TokenNotFound):
             tokens.append(AGENT)
-        for token in tokens:
+        known = self._local.registrations.get(key)
+        for token in () if known and known.token and not known.accepted else tokens:
             index, errors = await write_batches(self._ask, changes, {key: token})
             if not errors:
                 return index

@@ -19,6 +19,7 @@ from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.addresses import format_address
+from quorumkit.certificates import Certificates
 
 log = logging.getLogger("catalog")
 
@@ -118,6 +119,10 @@ async def _start_http(
     )
     serve = partial(serve_http, settings=interfaces.http_settings)
     address = await nursery.start(serve, build_app(site), *binds)
+    settings = interfaces.http_settings
+    if interfaces.https and settings.tls_cert and settings.tls_key:
+        files = settings.tls_cert, settings.tls_key, settings.tls_client_ca
+        agent.node.certificates.watch("HTTPS", Certificates(*files))
     if site.ui and address[1]:
         scheme = "http" if interfaces.http else "https"
         log.info("the web page is at %s://%s/ui/", scheme, format_address(address))

@@ -115,7 +115,7 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
         table(("STATUS", "PROBLEM"), problems or [("passing", "none")]),
         table(
             ("NODE", "ADDRESS", "HEALTH", "ROLE", "TERM", "LAG"),
-            _cells(nodes, "name", "address", "health", "role", "term", "lag"),
+            _cells(nodes, "name", "endpoint", "health", "role", "term", "lag"),
         ),
         table(
             ("SERVICE", "PASSING", "WARNING", "CRITICAL", "TAGS"),
@@ -128,6 +128,8 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
         height -= 1
     leader = f"leader {overview['leader']}" if overview["leader"] else "NO LEADER"
     raft = "no servers" if overview["serverless"] else f"{leader}, term {overview['term']}"
+    if (tolerance := overview["failure_tolerance"]) is not None:
+        raft += f", servers that may still fail: {tolerance}"
     now = _local(overview["time_ms"], "%T")
     lines = [f"{overview['datacenter']} at {now}: {raft}"]
     for one in tables:

@@ -115,6 +115,7 @@ class Supervisor:
             reading, writing = os.pipe()
         command = [
             sys.executable,
+            "-P",  # files in the current directory must not replace installed modules
             "-m",
             "catalog.interfaces.demo.exit_with_parent",
             str(os.getpid()),

@@ -10,16 +10,18 @@ from __future__ import annotations
 import logging
 import socket
 from fnmatch import fnmatchcase
+from functools import partial
+from http import HTTPStatus
 from math import inf
 from typing import Final
 
 import trio
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
+from catalog.interfaces.http.rate_limits import HEARTBEATS, LockReserve, RateExceeded, RateLimit
 from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import plain_host
@@ -27,8 +29,6 @@ from quorumkit.listeners import plain_host
 log = logging.getLogger("catalog")
 
 READS: Final = {"GET", "HEAD", "OPTIONS"}
-HEARTBEATS: Final = ("/v1/session/renew/", "/v1/agent/check/pass/", "/v1/agent/check/update/")
-"""The load of other clients must not end sessions or make services critical."""
 PRIVATE_NAMES: Final = ("*.localhost", "localhost.localdomain", "*.consul", "*.internal")
 """Names that cannot be registered in the public DNS."""
 LOG_SECONDS: Final = 10.0
@@ -50,6 +50,9 @@ class Guard:
         self._writes = RateLimit(
             "write_rate", total=settings.write_rate, per_client=settings.write_rate_per_client
         )
+        rates = settings.read_rate, settings.read_rate_per_client
+        self._has_limits = min(*rates, settings.write_rate, settings.write_rate_per_client) < inf
+        self._reserve = LockReserve()
         self._logged = -inf
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -60,7 +63,14 @@ class Guard:
         except HttpError as error:
             await self._refuse(error, scope, receive, send)
         else:
+            if self._has_limits and scope.get("method") == "PUT":
+                send = partial(self._note_status, CALLER_ADDRESS.get(), scope, send)
             await self._app(scope, receive, send)
+
+    async def _note_status(self, client: str, scope: Scope, send: Send, message: Message) -> None:
+        if message.get("status") == HTTPStatus.OK:
+            self._reserve.note_success(client, scope["path"], scope["query_string"])
+        await send(message)
 
     def _check(self, scope: Scope) -> None:
         headers = dict(scope["headers"])
@@ -82,9 +92,14 @@ class Guard:
         foreign = headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
         if foreign and not origin and headers.get(b"sec-fetch-dest") != b"document":
             raise HttpError(403, "Pages of other sites may not embed responses of this agent")
-        limit = self._reads if scope["method"] in READS else self._writes
-        urgent = scope["path"].startswith(HEARTBEATS)
-        limit.admit(CALLER_ADDRESS.get(), now=trio.current_time(), urgent=urgent)
+        if self._has_limits:
+            self._check_rate(scope["method"], scope["path"], scope["query_string"])
+
+    def _check_rate(self, method: str, path: str, query: bytes) -> None:
+        client, now = CALLER_ADDRESS.get(), trio.current_time()
+        if not self._reserve.admits(client, method, path, query, now=now):
+            limit = self._reads if method in READS else self._writes
+            limit.admit(client, now=now, urgent=path.startswith(HEARTBEATS))
 
     def _is_own(self, host: str) -> bool:
         """Return true for an IP address, a name without a domain, and an allowed name."""

@@ -2,12 +2,14 @@
 
 The stream has the lines that this process logs from now on, at the requested level or above. Lines
 below the agent's own `log_level` do not exist. A slow reader misses lines: the agent does not wait.
+The stream ends when its token may no longer read the agent.
 """
 
 from __future__ import annotations
 
 import json
 import logging
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Final
 
@@ -16,6 +18,7 @@ from starlette.responses import Response, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from catalog.cluster.requests import InspectAgent
+from catalog.errors import CatalogError
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 
@@ -29,6 +32,8 @@ LEVELS: Final = {
 }
 LINES_MAX: Final = 512
 """Lines that wait for a reader."""
+CHECK_SECONDS: Final = 5.0
+"""The interval at which the permission of a stream without lines is checked."""
 FORMAT: Final = "%(asctime)s [%(levelname)s] %(name)s: %(message)s"
 
 
@@ -38,17 +43,36 @@ async def monitor(call: Call) -> Response:
     if name not in LEVELS:
         raise HttpError(400, f"Unknown log level: {name[:20]!r}; one of {', '.join(LEVELS)}")
     await call.ask(InspectAgent())
-    return Tail(LEVELS[name], as_json=call.has("logjson"))
+    return Tail(call, LEVELS[name])
+
+
+async def _while_permitted(
+    call: Call, lines: trio.MemoryReceiveChannel[bytes]
+) -> AsyncIterator[bytes]:
+    """Yield the lines that have arrived, each time after checking the caller's permission."""
+    while True:
+        arrived = []
+        with trio.move_on_after(CHECK_SECONDS), suppress(trio.WouldBlock):
+            arrived.append(await lines.receive())
+            while True:
+                arrived.append(lines.receive_nowait())
+        try:
+            await call.ask(InspectAgent())
+        except CatalogError:
+            return
+        if arrived:
+            yield b"".join(arrived)
 
 
 class Tail(StreamingResponse):
     """A response that streams the log."""
 
-    def __init__(self, level: int, *, as_json: bool) -> None:
+    def __init__(self, call: Call, level: int) -> None:
+        as_json = call.has("logjson")
         send, receive = trio.open_memory_channel[bytes](LINES_MAX)
         self._handler = Handler(level, send)
         self._handler.setFormatter(JsonFormatter() if as_json else logging.Formatter(FORMAT))
-        super().__init__(receive, media_type="text/plain")
+        super().__init__(_while_permitted(call, receive), media_type="text/plain")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """See `StreamingResponse`."""

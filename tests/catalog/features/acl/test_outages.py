@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from random import Random
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import dns.message
@@ -15,13 +16,16 @@ from dns.rcode import Rcode
 
 from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
-from catalog.errors import TokenNotFound
+from catalog.errors import TokenNotFound, Unavailable
 from catalog.features.acl import resolver
-from catalog.features.acl.requests import ChangeAccess, ResolveToken
+from catalog.features.acl.control import AccessControl
+from catalog.features.acl.requests import AgentToken, ChangeAccess, ResolveToken, SetAgentToken
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
 from catalog.features.local.registrar import Registrar
+from catalog.features.local.registrations import LocalState
 from catalog.features.local.requests import Hold, LocalServices
+from catalog.features.local.tokens import TokenWriter
 from catalog.interfaces.dns.server import DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.app import build_app
@@ -118,6 +122,43 @@ async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     with pytest.raises(TokenNotFound):
         await user(cluster, "c1", "old").register(Service("web", port=1))
     await trio.sleep(5)
+    assert not await is_healthy(cluster)
+
+
+async def test_a_deleted_token_registers_nothing_after_a_failed_write(cluster, monkeypatch):
+    """The agent keeps the registration, but never writes it with its own, stronger token."""
+    await cluster.nodes["c1"].part(AccessControl).tokens.set(SetAgentToken(AgentToken.AGENT, ROOT))
+    token = await create(cluster, WRITE_WEB, "old")
+    await user(cluster, "c1", "old").ask(LocalServices())
+    await delete(cluster, token)
+    with monkeypatch.context() as patch:
+        patch.setattr(TokenWriter, "write", AsyncMock(side_effect=Unavailable("no server")))
+        with pytest.raises(Unavailable):
+            await user(cluster, "c1", "old").register(Service("web"))
+    cluster.nodes["c1"].part(Registrar).anti_entropy.compare_soon()
+    await trio.sleep(10)
+    assert not await is_healthy(cluster)
+
+
+async def test_an_agent_remembers_what_the_servers_have_accepted(cluster):
+    """So it may write that service with its own token also after a restart."""
+    await create(cluster, WRITE_WEB, "web")
+    await user(cluster, "c1", "web").register(Service("web"), keep=True)
+    local = cluster.nodes["c1"].part(Registrar).local
+    restarted = LocalState(local.node)
+    restarted.restore(local.saved(), {}, now=0.0)
+    assert restarted.registrations["web"].accepted
+
+
+async def test_a_block_deregisters_after_its_token_has_ended(cluster):
+    """The token can remove nothing else."""
+    token = await create(cluster, WRITE_WEB, "old")
+    old = user(cluster, "s1", "old")
+    async with old.registered(Service("web")):
+        await delete(cluster, token)
+        with pytest.raises(TokenNotFound):
+            await old.deregister("web")
+        assert await is_healthy(cluster)
     assert not await is_healthy(cluster)
 
 

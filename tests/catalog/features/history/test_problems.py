@@ -8,6 +8,7 @@ from typing import Any
 
 import trio
 
+from catalog.cluster.certificate_expiry import CertificateExpiry
 from catalog.features.history.problems import LOOK_SECONDS, ProblemReports
 
 
@@ -19,7 +20,7 @@ def reporter(lost, directory=None):
         return True
 
     gossip: Any = SimpleNamespace(name="a", lost_probes=lambda: lost)
-    return ProblemReports(gossip, ask, directory, 1.0), sent
+    return ProblemReports(gossip, ask, directory, 1.0, CertificateExpiry("a", lambda: 1.0)), sent
 
 
 async def test_a_lossy_link_is_reported_when_it_begins_and_ends(autojump_clock, nursery):

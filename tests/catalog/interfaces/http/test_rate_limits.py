@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from math import inf
 
+import httpx
+import pytest
+from starlette.responses import Response
+
 from catalog.interfaces.http import rate_limits
+from catalog.interfaces.http.guard import Guard
 from catalog.interfaces.http.rate_limits import RateExceeded, RateLimit
+from catalog.interfaces.http.settings import HttpSettings
 
 
 def status(limit: RateLimit, client: str, now: float = 0.0) -> int:
@@ -37,3 +43,24 @@ def test_the_number_of_remembered_clients_is_limited(monkeypatch):
     limit = RateLimit("read_rate", total=inf, per_client=1)
 
     assert [200, 200, 429, 200, 429, 200] == [status(limit, client) for client in "abacab"]
+
+
+@pytest.mark.parametrize("limit", ["rate", "rate_per_client"])
+async def test_a_flood_costs_no_lock(mock_clock, limit):
+    """The flood even has the holder's address. Neither it nor the holder is without a limit."""
+    settings = HttpSettings(**{f"read_{limit}": 1, f"write_{limit}": 1})
+    transport = httpx.ASGITransport(Guard(Response(), settings))
+    async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as web:
+        await web.put("kv/jobs/lock?acquire=s")
+        flood = [await web.get("kv/jobs/lock") for _ in range(8)]
+        others = [await web.get("kv/other?consistent&index=1"), await web.put("kv/b?acquire=t")]
+        holder = [
+            await web.get("kv/jobs/lock?consistent"),
+            await web.get("kv/jobs/lock?consistent&index=5"),
+            await web.get("kv/jobs?recurse&consistent&index=5"),
+            await web.put("session/renew/s"),
+            await web.put("kv/jobs/lock?release=s"),
+        ]
+
+    assert not any(one.is_success for one in (flood[-1], *others))
+    assert all(one.is_success for one in holder)

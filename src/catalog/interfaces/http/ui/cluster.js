@@ -35,7 +35,7 @@ function Majority({ overview: { servers, leader } }) {
   </p>`;
 }
 
-function Figures({ overview: { nodes, services, problems, leader, term } }) {
+function Figures({ overview: { nodes, services, problems, leader, term, failure_tolerance } }) {
   const sum = (status) => services.reduce((total, one) => total + one[status], 0);
   const share = (part, all) =>
     html`<span class=${part < all ? "warning" : ""}
@@ -44,6 +44,9 @@ function Figures({ overview: { nodes, services, problems, leader, term } }) {
   const troubled = new Set(problems.map((one) => one.service));
   const figures = {
     [term ? `Leader in term ${term}` : "Leader"]: leader ?? "none",
+    ...(failure_tolerance !== null && {
+      "Servers that may still fail": html`<span class=${failure_tolerance ? "" : "warning"}>${failure_tolerance}</span>`,
+    }),
     "Nodes without problems": share(
       nodes.filter((one) => one.status === "passing").length,
       nodes.length,
@@ -93,7 +96,7 @@ function Nodes({ nodes }) {
   const cells = (one) => [
     html`<${Sign} status=${one.status} />
       <a href=${link("history", { node: one.name })}>${one.name}</a>`,
-    html`<code>${one.address}</code>`,
+    html`<code>${one.endpoint}</code>`,
     one.role,
     one.health || "no agent",
     one.started_ms ? html`<${Time} ms=${one.started_ms} />` : "–",
