@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+from random import Random
 
 import httpx
 import pytest
@@ -17,10 +18,16 @@ from catalog.features.acl.tables import DeletePolicy, DeleteToken, SetPolicy, Se
 from catalog.features.acl.values import Policy, Token
 from catalog.features.events.requests import Events
 from catalog.features.kv.queries import Get
+from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.queries import Lookup
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
+from catalog.store.changes import ChangeKind
+from catalog.store.content import PREFIX
 from catalog.testing import open_cluster
+from catalog.watch.feed import Feed
+from catalog.watch.multiplexer import Direct, Multiplexer
+from catalog.watch.subscriptions import TableSubscription
 
 ALL = {
     f"{resource}_prefix": {"": {"policy": "write"}}
@@ -125,19 +132,35 @@ async def test_the_later_of_two_tokens_counts(root):
         await root.with_token("unknown").put("key", b"")
 
 
-async def test_copies_follow_the_permissions_without_a_change_of_their_rows(root):
-    """A subscription, and the cache of lookups, lose rows and get them back."""
-    user = root.with_token(TOKEN.secret)
+async def test_a_cached_lookup_follows_the_permissions(root):
+    """The service does not change meanwhile."""
+    user, seen = root.with_token(TOKEN.secret), []
     await root.register(Service("db"))
-    for key in ("a", "b"):
-        await root.put(key, b"")
-    hidden = {"key": {"b": {"policy": "deny"}}, "node": {"s1": {"policy": "deny"}}}
-    async with user.subscribe_keys() as keys:
-        seen = []
-        for rules in (ALL, ALL | hidden, ALL):
-            await change(root, SetPolicy(Policy(POLICY.id, POLICY.name, json.dumps(rules))))
-            await trio.sleep(7)
-            cached = await user.ask(Lookup("db", max_age=60.0))
-            seen.append(([one.key for one in keys.view], len(cached.value.instances)))
+    for rules in (ALL, ALL | {"node": {"s1": {"policy": "deny"}}}):
+        await change(root, SetPolicy(Policy(POLICY.id, POLICY.name, json.dumps(rules))))
+        await trio.sleep(6)
+        seen.append(len((await user.ask(Lookup("db", max_age=60.0))).value.instances))
 
-    assert [(["a", "b"], 1), (["a"], 0), (["a", "b"], 1)] == seen
+    assert [1, 0] == seen
+
+
+@pytest.mark.parametrize("shared", [False, True], ids=["direct", "multiplexed"])
+async def test_a_subscription_loses_and_gains_rows_with_its_permissions(
+    root, shared, monkeypatch, nursery
+):
+    """The rows do not change meanwhile. This table hides single rows, as a custom one may."""
+    monkeypatch.setattr(Feed, "needs", lambda _: ())
+    ask, seen = root.with_token(TOKEN.secret).ask, []
+    transport = Multiplexer(ask, nursery) if shared else Direct(ask)
+    keys = TableSubscription(KEY_TABLE, PREFIX, "", transport, random=Random(1))
+    for key in "ab":
+        await root.put(key, b"")
+    nursery.start_soon(keys.run)
+    await anext(keys)
+    for rules in (ALL | {"key": {"b": {"policy": "deny"}}}, ALL):
+        await change(root, SetPolicy(Policy(POLICY.id, POLICY.name, json.dumps(rules))))
+        with trio.fail_after(6):
+            one = await anext(keys)
+        seen.append((one.kind, one.row.key))
+
+    assert [(ChangeKind.REMOVED, "b"), (ChangeKind.ADDED, "b")] == seen
