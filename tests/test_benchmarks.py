@@ -20,6 +20,7 @@ REPORTED = {"throughput", "latency", "reads", "failover", "core", "growth"}
 """Those that `report` runs, each in a process of its own."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name in BENCHMARKS if name not in REPORTED])
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
@@ -32,6 +33,7 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
     assert done.stdout.strip()
 
 
+@pytest.mark.long
 def test_the_floor_serves_all_workloads_of_the_comparison():
     """It is measured like a peer."""
     line = [sys.executable, "-m", "benchmarks", "compare", "--quick"]
@@ -41,6 +43,7 @@ def test_the_floor_serves_all_workloads_of_the_comparison():
     assert "floor" in done.stdout
 
 
+@pytest.mark.long
 def test_a_benchmark_of_another_name_is_refused_with_the_list():
     """The status is 2, as for any invalid command line."""
     line = [sys.executable, "-m", "benchmarks", "everything"]
@@ -50,6 +53,7 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
     assert all(name in done.stdout for name in BENCHMARKS)
 
 
+@pytest.mark.long
 def test_features_are_measured_against_the_core_without_them():
     """Each batch size has ratios to the core with all features off."""
     line = [sys.executable, "-m", "benchmarks", "core", "--features", "--quick", "--json"]
@@ -77,6 +81,7 @@ def test_a_peer_is_a_name_or_a_command():
         Program.parse("unknown")
 
 
+@pytest.mark.long
 def test_the_node_program_serves_the_harness(tmp_path):
     """A single node becomes ready, leads, and reports the result of a load."""
     command = [sys.executable, str(ROOT / "benchmarks" / "node.py"), "--id", "0"]

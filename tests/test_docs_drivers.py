@@ -46,6 +46,7 @@ def admitted():
     return pending, outcomes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("example", ["raft_cores", "gossip_cores"])
 def test_the_examples_and_all_names_of_the_cores_work_without_trio(example):
     """Importing trio is made to fail."""

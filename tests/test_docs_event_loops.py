@@ -21,6 +21,7 @@ TEXT = (Path(__file__).resolve().parent.parent / "docs/guides/event-loops.md").r
 EXAMPLES = dict(re.findall(r"<!-- example: (\w+) -->\n```python\n(.*?)```", TEXT, re.DOTALL))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "printed"),
     [("asyncio", "[1, 2, 3]\n"), ("blocking", "we have it: True\nit is free: True\n")],
@@ -33,6 +34,7 @@ def test_the_examples_run_as_written(name, printed):
     assert (0, printed) == (done.returncode, done.stdout), done.stderr
 
 
+@pytest.mark.long
 def test_the_lifespan_ends_the_process_when_the_server_fails(monkeypatch):
     """It raises SIGTERM, which makes web servers shut down."""
     signals, app, broken = [], SimpleNamespace(state=SimpleNamespace()), []

@@ -13,6 +13,7 @@ import shutil
 import dns.message
 import dns.query
 import httpx
+import pytest
 
 from tests.test_runbooks import ROOT, Deployment, deployment
 
@@ -77,6 +78,7 @@ def enable_access_control(deployment: Deployment) -> None:
         file.write('[acl]\nenabled = true\ndefault_policy = "deny"\n')
 
 
+@pytest.mark.long
 def test_an_operator_follows_the_production_page(deployment):
     """A key survives a restore, lost disks and a replaced server; the log explains a check."""
     steps = runbooks("production.md")

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 TEXT = (Path(__file__).resolve().parent.parent / "docs" / "testing.md").read_text()
 BLOCK = r"<!-- (test|fails): (\w+\.py) -->\n```python\n(.*?)```"
 

@@ -51,6 +51,7 @@ def test_it_is_short_and_uses_only_public_names():
     assert used | set(re.findall(r"catalog\.(\w+)", text)) <= set(catalog.__all__)
 
 
+@pytest.mark.long
 def test_a_process_that_runs_it_loads_no_feature():
     """A server, a worker and a client run on sockets, without the standard registry."""
     line = [sys.executable, "-c", RUN_A_WORKER]

@@ -38,6 +38,7 @@ def field_names(call, source):
     return set(re.findall(r'"(\w+)":', before.rpartition("fields = {")[2]))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("package", ["quorum", "rumor"])
 def test_every_event_is_documented_with_its_fields(package):
     """The table lists exactly the fields that the logging calls pass."""
@@ -62,6 +63,7 @@ def test_every_event_is_documented_with_its_fields(package):
     assert logged == documented
 
 
+@pytest.mark.long
 def test_the_formatter_in_the_docs_writes_json_lines():
     """The formatter runs as printed, in a separate process."""
     snippet = re.findall(r"```python\n(import json, logging.*?)```", TEXT, re.DOTALL)[0]

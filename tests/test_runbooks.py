@@ -146,6 +146,7 @@ def cause_incident(deployment: Deployment, title: str) -> None:
                 shutil.rmtree(library / name)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the runbooks use curl")
 @pytest.mark.parametrize("story", STORIES)
 def test_a_runbook_leads_where_it_says(deployment, story):

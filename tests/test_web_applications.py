@@ -90,6 +90,7 @@ def test_the_shop_has_at_most_60_lines():
     assert len((EXAMPLES / "shop.py").read_text().splitlines()) <= 60
 
 
+@pytest.mark.long
 def test_the_shop_loses_no_order_when_each_process_is_killed(start, tmp_path):
     """Three servers and two workers are killed under load. Each database has each order once."""
     *ports, web_port = free_ports(4)

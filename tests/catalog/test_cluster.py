@@ -103,6 +103,7 @@ async def test_a_lost_leader_is_replaced_and_nothing_is_lost(agents, eventually)
         await eventually(is_back)
 
 
+@pytest.mark.long
 async def test_the_services_of_a_dead_client_leave_the_healthy_ones(agents, eventually):
     """Gossip detects the failure, the leader records it, and subscribers see it."""
     servers = await agents.start_three()
@@ -120,6 +121,7 @@ async def test_the_services_of_a_dead_client_leave_the_healthy_ones(agents, even
         assert 2 == len(web.view.instances)
 
 
+@pytest.mark.long
 async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
     """The node is gone from the catalog, and was never called failed; a leader hands over."""
     servers = await agents.start_three()
@@ -138,6 +140,7 @@ async def test_a_leaving_agent_deregisters_its_services(agents, eventually):
     assert {"left", "alive"} == {one.health.value for one in await others[1].members()}
 
 
+@pytest.mark.long
 async def test_without_a_majority_reads_go_stale_and_writes_fail(agents, eventually):
     """A lone server reports the outage, answers stale reads, and registers services later."""
     servers = await agents.start_three(hold=0.5)
@@ -203,6 +206,7 @@ async def test_other_clusters_are_refused(agents):
             pass
 
 
+@pytest.mark.long
 async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually):
     """Requests and subscriptions move to another agent; agent-local requests fail."""
     servers = await agents.start_three()
@@ -226,6 +230,7 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
             await client.members()
 
 
+@pytest.mark.long
 async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventually):
     """All go to a server by one connection; none is refused, and one change answers all."""
     count = 2000

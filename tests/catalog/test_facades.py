@@ -106,6 +106,7 @@ def test_a_subscription_is_iterated(registry):
         assert "k/1" == next(keys).key
 
 
+@pytest.mark.long
 def test_a_lock_is_held_by_one_thread_at_a_time(registry):
     """Fencing tokens grow, and a thread that waits too long gets a timeout."""
     inside, tokens = 0, []

@@ -66,6 +66,7 @@ class Servers:
                 await trio.sleep_forever()
 
 
+@pytest.mark.long
 async def test_three_servers_find_each_other_and_replace_a_dead_one(nursery, eventually):
     """A client that was given only the dead server's address goes on, and nothing is lost."""
     servers = Servers(nursery)
@@ -107,6 +108,7 @@ async def test_a_single_founder_starts_while_others_wait_to_join(nursery, eventu
         assert 1 == await client.do(Counter.add, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tmp_path, is_removed):
     """It knows no other address. Its cluster calls it, also after it has been removed."""
@@ -153,6 +155,7 @@ async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, ca
     assert "python -m quorum.recover" in caplog.text
 
 
+@pytest.mark.long
 async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
     """A client from before is told once, and goes on with the new cluster."""
     address, file = free_address(), tmp_path / "counter.backup"
@@ -180,6 +183,7 @@ async def test_a_backup_is_restored_as_the_guide_says(tmp_path, capsys):
             assert 42 == await client.read(Counter.get)
 
 
+@pytest.mark.long
 async def test_with_tls_clients_need_a_role_in_the_data_centre(nursery, tmp_path):
     """The name of a member is not enough."""
     authority, ca = trustme.CA(), tmp_path / "ca.pem"
@@ -237,6 +241,7 @@ async def test_settings_that_would_have_no_effect_are_refused(settings):
             pass
 
 
+@pytest.mark.long
 def test_asyncio_keeps_the_object_across_a_restart(tmp_path):
     """The second start reads the directory."""
     config = AgentConfig("a", bind="127.0.0.1:0", bootstrap_expect=1, data_dir=tmp_path, **FAST)
@@ -248,6 +253,7 @@ def test_asyncio_keeps_the_object_across_a_restart(tmp_path):
     assert [21, 42] == [asyncio.run(add()), asyncio.run(add())]
 
 
+@pytest.mark.long
 def test_the_example_has_15_lines_and_runs_on_three_processes(tmp_path):
     """They find each other by a host name, and each sees what a client has written."""
     assert len(EXAMPLE.read_text().splitlines()) <= 15

@@ -46,6 +46,7 @@ async def restored(path):
     return storage
 
 
+@pytest.mark.long
 async def test_clients_and_watchers_notice_a_restore_and_go_on(tmp_path):
     """Each is told once. Later writes are applied, and the old cluster is refused afterwards."""
     (port,), file, old = free_ports(1), tmp_path / "backup", MemoryStorage(members=ALONE)
@@ -114,6 +115,7 @@ async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):
             await anext(Changes(parts(cluster.replicas["n1"])[0], after=revision))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", [None, "pump"])
 async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins(
     tmp_path, monkeypatch, name
@@ -141,6 +143,7 @@ async def test_a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins
             assert old < new
 
 
+@pytest.mark.long
 async def test_a_client_with_a_long_lease_notices_a_restore_in_time(tmp_path, monkeypatch):
     """The next holder does not wait for that whole lease."""
     monkeypatch.setattr("quorum.batteries.lock.RECOVERY_WAIT", 3.0)
@@ -244,6 +247,7 @@ async def test_old_servers_that_return_as_a_majority_do_not_touch_the_new_cluste
     assert cluster.members == new.statistics().members
 
 
+@pytest.mark.long
 async def test_the_commands_save_and_restore_a_state_of_several_parts(tmp_path, capsys):
     """A damaged backup and a directory with data are refused."""
     (port,), file, data = free_ports(1), tmp_path / "backup", tmp_path / "data"

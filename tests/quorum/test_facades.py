@@ -71,6 +71,7 @@ def cluster():
     }
 
 
+@pytest.mark.long
 def test_threads_have_servers():
     """The names, results and errors are the same as in trio."""
     settings = cluster()
@@ -128,6 +129,7 @@ def test_asyncio_has_servers():
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_a_server_that_fails_cancels_its_block_in_asyncio():
     """The block raises the server's error, as in trio."""
 
@@ -264,6 +266,7 @@ def run_program(text, *, interrupt=False):
     return first + output, errors.strip().splitlines()[-1:], one.returncode
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_a_thread_that_waits():
     """Its block is left, then the program ends as any other does."""
     text = """
@@ -275,6 +278,7 @@ def test_ctrl_c_ends_a_thread_that_waits():
     assert expected == run_program(text, interrupt=True)
 
 
+@pytest.mark.long
 def test_ctrl_c_ends_asyncio():
     """Its block is left, then the program ends as any other does."""
     text = """
@@ -289,6 +293,7 @@ def test_ctrl_c_ends_asyncio():
     assert expected == run_program(text, interrupt=True)
 
 
+@pytest.mark.long
 def test_open_context_managers_exit_with_the_interpreter():
     """Context managers exit in order at interpreter shutdown, so the server stops cleanly."""
     text = """
@@ -317,6 +322,7 @@ def test_open_context_managers_exit_with_the_interpreter():
     assert ("closed True\nends\nsays farewell: None\nclosed True\n", [], 0) == run_program(text)
 
 
+@pytest.mark.long
 def test_a_server_lasts_as_long_as_anything_that_was_opened_with_it():
     """Also when the program keeps neither the context manager nor its value, but a part of it."""
     text = """
@@ -343,6 +349,7 @@ def test_a_server_lasts_as_long_as_anything_that_was_opened_with_it():
     assert (expected, [], 0) == run_program(text)
 
 
+@pytest.mark.long
 def test_calls_in_a_forked_process_raise():
     """The child can open its own servers, and the parent continues."""
     text = """
@@ -367,6 +374,7 @@ def test_calls_in_a_forked_process_raise():
     assert (f"{told}\nclosed False\nclosed True\n", [], 0) == run_program(text)
 
 
+@pytest.mark.long
 def test_a_client_connects_again_in_a_forked_process():
     """So do its parts, and a client for asyncio. Closing it there does not affect the parent."""
     text = """
@@ -412,6 +420,7 @@ def test_a_client_connects_again_in_a_forked_process():
     assert ("1\n2\n3\nclosed\n4\n5\n", [], 0) == run_program(text)
 
 
+@pytest.mark.long
 def test_servers_for_asyncio_and_threads_accept_clients():
     """Their members can then be managed from outside."""
     text = """
@@ -435,6 +444,7 @@ def test_servers_for_asyncio_and_threads_accept_clients():
     assert ("a\nclosed True\na\nclosed True\n", [], 0) == run_program(text)
 
 
+@pytest.mark.long
 def test_an_opened_server_runs_until_it_is_closed():
     """A second `close` has no effect. A server without any reference runs until the exit."""
     text = """

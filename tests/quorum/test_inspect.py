@@ -134,6 +134,7 @@ def test_an_unreadable_directory_is_reported(
     assert "cannot be read" in capsys.readouterr().out
 
 
+@pytest.mark.long
 def test_the_command_helps() -> None:
     """`--help` says what it is for."""
     command = [sys.executable, "-m", "quorum.inspect", "--help"]

@@ -30,6 +30,7 @@ def start(tmp_path):
         yield start
 
 
+@pytest.mark.long
 def test_one_node_holds_the_leader_lock_until_it_expires(start):
     """The expiry wakes the other node. The former holder cannot touch the new lock."""
     a, b, _ = map(start, "abw")
@@ -48,6 +49,7 @@ def test_one_node_holds_the_leader_lock_until_it_expires(start):
     assert b.delete_leader(b.get_cluster().leader)
 
 
+@pytest.mark.long
 def test_patronictl_reads_and_writes_what_the_nodes_do(start):
     """It is a client, although it has a node's configuration. Stale versions are refused."""
     a, b, _ = map(start, "abw")
@@ -75,6 +77,7 @@ def test_patronictl_reads_and_writes_what_the_nodes_do(start):
     assert b.get_cluster().is_empty()
 
 
+@pytest.mark.long
 def test_without_a_majority_patroni_gets_the_error_that_demotes_a_primary(start):
     """The error names the missing voters. A server that has stopped is started again."""
     a = start("a", retry_timeout=0.1)
@@ -117,6 +120,7 @@ def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys
         assert error in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_a_node_is_added_over_tls(start, tmp_path):
     """It keeps the bootstrap members in its configuration, as docs/patroni.md says."""
     issuer, address = Issuer(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"

@@ -60,6 +60,7 @@ def test_one_server_needs_only_a_directory_and_an_address(start, tmp_path, capsy
         assert main(["backup", "save", address, str(tmp_path / "backup")]) == 0
 
 
+@pytest.mark.long
 def test_servers_with_tls_report_their_health(start, tmp_path, capsys):
     """Health checks are answered without a leader. Clients and tools need a certificate."""
     issuer, (*ports, http) = Issuer(tmp_path), addresses(3)
@@ -86,6 +87,7 @@ def test_servers_with_tls_report_their_health(start, tmp_path, capsys):
     assert get(http, "/health/ready").json()["ready"]
 
 
+@pytest.mark.long
 def test_a_leader_passes_leadership_on_before_it_stops(start, capfd):
     """Without it, the other one of two voters could not be elected."""
     ports = addresses(2)

@@ -22,6 +22,7 @@ def test_importing_the_package_loads_nothing_else():
     assert ["False", "Agent"] == done.stdout.split()
 
 
+@pytest.mark.long
 def test_importing_a_module_loads_no_more_than_it_needs():
     """The settings of a server need no server."""
     program = "import sys, quorum.config; print(*sys.modules)"
@@ -41,6 +42,7 @@ def test_every_public_name_can_be_imported(package):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either
 
 
+@pytest.mark.long
 def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
     """Each command of the command line is such a client."""
     program = "import sys, catalog; catalog.connect; print(*sys.modules)"

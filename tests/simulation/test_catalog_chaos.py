@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections import Counter
 
+import pytest
+
 from tests.simulation.registry import run
 from tests.simulation.registry.__main__ import main
 
@@ -23,6 +25,7 @@ MUST_HAPPEN = (
 )
 
 
+@pytest.mark.long
 def test_invariants_hold_and_all_features_are_exercised():
     """The seeds exercise every checked property."""
     counts: Counter[str] = Counter()
@@ -34,6 +37,7 @@ def test_invariants_hold_and_all_features_are_exercised():
     assert [] == [name for name in MUST_HAPPEN if not counts[name]]
 
 
+@pytest.mark.long
 def test_a_seed_is_one_run():
     """A repeated seed gives the same entries and steps."""
     one, two = run(7, seconds=10.0), run(7, seconds=10.0)

@@ -22,6 +22,7 @@ MUST_HAPPEN = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("datacenters", "seed"), [(2, 2), (3, 0)])
 def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: int) -> None:
     """The seeds exercise every checked property."""
@@ -36,6 +37,7 @@ def test_invariants_hold_and_all_features_are_exercised(datacenters: int, seed: 
     assert [] == missing
 
 
+@pytest.mark.long
 def test_client_agents_say_nothing_to_other_data_centres() -> None:
     """An idle server's WAN traffic is the same with and without client agents."""
     alone, crowded = (measure(2, 1, clients, seconds=600.0) for clients in (0, 4))

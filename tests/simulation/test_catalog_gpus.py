@@ -23,6 +23,8 @@ from tests.simulation.registry.site import Agent, Lan
 from tests.simulation.registry.workload import Workload
 from tests.simulation.registry.world import World
 
+pytestmark = pytest.mark.long
+
 
 def test_the_example_passes_the_public_simulation():
     """A worker that was claimed is not free, until it is offered again."""

@@ -22,6 +22,8 @@ from catalog.features.kv.values import KeyValue
 from catalog.interfaces.demo.processes import Child, Supervisor
 from quorum.testing.simulation.linearizability import Operation, unexplained
 
+pytestmark = pytest.mark.long
+
 NAMES = ("s1", "s2", "s3")
 CLIENTS = 4
 SECONDS = 8.0

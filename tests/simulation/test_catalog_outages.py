@@ -11,6 +11,7 @@ from catalog.rpc.request import Consistency
 from tests.simulation.registry import outages
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("seed", "datacenters"), [(1, 1), (2, 2)])
 def test_answers_are_right_during_outages(seed: int, datacenters: int) -> None:
     """Some requests fail meanwhile, which shows that the outages are felt."""

@@ -25,6 +25,7 @@ def test_the_script_has_one_of_everything():
     assert 0 == rig.crashes
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_crash_at_any_moment_violates_no_invariant(server):
     """Nothing acknowledged is lost, no vote or term forgotten, and the script comes to its end."""
@@ -39,6 +40,7 @@ def test_a_crash_at_any_moment_violates_no_invariant(server):
     assert covered == len(points) > 90
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("server", SERVERS)
 def test_a_recovery_that_is_interrupted_is_repeated(server):
     """A server restarts at once, and crashes again within its first three effects.

@@ -7,6 +7,7 @@ from collections import Counter
 from operator import methodcaller
 from random import Random
 
+import pytest
 import trio
 
 from quorum.trio.loop import Loop
@@ -17,6 +18,7 @@ from tests.simulation.api.run import SCENARIOS, run
 from tests.simulation.api.world import World
 
 
+@pytest.mark.long
 def test_no_guarantee_is_broken():
     """Each procedure runs three times, and the faults really strike."""
     counts: Counter[str] = Counter()

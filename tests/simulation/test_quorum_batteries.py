@@ -68,6 +68,7 @@ def histories(make: Callable[[], Any], draw: Callable[[History, Random], bytes],
         yield [history.done[index] for index in sorted(history.done)]
 
 
+@pytest.mark.long
 def test_a_lock_has_one_holder_at_a_time_and_tokens_rise():
     """A lock changes hands only after a release or an expired lease."""
 
@@ -120,6 +121,7 @@ async def work_alone(client: Client[Any], name: str | None = None) -> None:
                 notes["inside"] = 0
 
 
+@pytest.mark.long
 def test_no_two_clients_hold_a_lock():
     """Mutual exclusion holds despite server faults and expired leases."""
     simulate(Lock, workload=work_alone, seeds=range(6), seconds=8.0)

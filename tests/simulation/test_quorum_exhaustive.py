@@ -20,6 +20,7 @@ def searched(nodes, depth, **budget):
     return search
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("budget", "depth"),
     [
@@ -39,6 +40,7 @@ def test_two_servers_keep_all_invariants_in_every_order_to_the_end(budget, depth
     assert search.states > 2000
 
 
+@pytest.mark.long
 def test_two_servers_keep_all_invariants_up_to_depth_13_with_everything_allowed():
     """The budget is two timeouts each, a request, a heartbeat, a crash and a duplicate."""
     search = Search(2, Budget())
@@ -48,6 +50,7 @@ def test_two_servers_keep_all_invariants_up_to_depth_13_with_everything_allowed(
     assert search.states > 100_000
 
 
+@pytest.mark.long
 def test_three_servers_keep_all_invariants_up_to_depth_11():
     """The budget is one timeout per server and one crash."""
     search = searched(3, 11, crashes=1)

@@ -109,6 +109,7 @@ def test_three_servers_do_what_can_be_done_in_every_topology():
     assert [] == judge(each for topology in any_way(3) for each in situations(topology))
 
 
+@pytest.mark.long
 def test_five_servers_do_what_can_be_done_in_every_topology():
     """With equal logs, one server with links to a majority is enough."""
     every = [

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from attrs import define, evolve
 
 from quorum.config import Config
@@ -19,6 +20,8 @@ from quorum.testing.simulation.node import Node
 from quorum.testing.simulation.trace import Trace
 from quorum.testing.simulation.trial import Trial
 from quorum.testing.simulation.world import World
+
+pytestmark = pytest.mark.long
 
 VOTERS = ("n1", "n2", "n3")
 SPARES = ("n4", "n5", "n6", "n7")

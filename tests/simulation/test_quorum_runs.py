@@ -19,6 +19,7 @@ from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
 
 
+@pytest.mark.long
 def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
     """A sweep in which a kind of fault never happened would prove nothing about it."""
     total = Report()

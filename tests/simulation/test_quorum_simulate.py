@@ -118,6 +118,7 @@ async def work(client):
     await client.replica.do(Jobs.claim)
 
 
+@pytest.mark.long
 def test_an_object_in_two_places_survives_snapshots():
     """Restored servers stay equal to the others."""
     simulate(Jobs, workload=work, seeds=range(2))
@@ -190,6 +191,7 @@ async def use(client):
             await session.propose(f"release {client.name}".encode())
 
 
+@pytest.mark.long
 def test_a_lock_that_forgets_its_fencing_token_is_found():
     """All replicas agree, and all are wrong: only the clients can tell."""
 
@@ -203,6 +205,7 @@ def test_a_lock_that_forgets_its_fencing_token_is_found():
     assert "an earlier holder had this token" in found_in(Forgetful, use)
 
 
+@pytest.mark.long
 def test_invariants_are_put_to_every_replica_after_every_run():
     """They also run after each restored snapshot."""
     seen = []
@@ -218,6 +221,7 @@ def test_invariants_are_put_to_every_replica_after_every_run():
     assert len(set(seen)) < len(seen)
 
 
+@pytest.mark.long
 def test_in_the_end_replicas_are_compared_with_what_clients_know():
     """Acknowledged commands are all there, but indeterminate ones need not be."""
 
@@ -365,6 +369,7 @@ def test_a_store_that_is_used_well_is_linearizable():
     simulate(Store, workload=storing(once), seeds=range(5))
 
 
+@pytest.mark.long
 def test_a_put_that_happens_twice_is_found():
     """A retry after an indeterminate error overwrites another client's put."""
     said = found_in(Store, storing(insist), seeds=range(15, 100), clients=6)
@@ -441,6 +446,7 @@ async def hold_for_long(client):
         await client.replica.do(ShortLease.release)
 
 
+@pytest.mark.long
 def test_a_run_can_be_long_enough_for_a_lease_to_expire():
     """By default it is not, and a warning says so."""
     with pytest.warns(UserWarning, match=r"the shortest run lasted for \d+\.\d s"):

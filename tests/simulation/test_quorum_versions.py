@@ -87,6 +87,7 @@ def rolled(seed: int) -> tuple[World, list[int]]:
     return world, [results[index][1] for index in sorted(results)]
 
 
+@pytest.mark.long
 def test_replicas_switch_together_while_servers_come_and_go():
     """The observer compares every result; the rules only ever go up, and they do go up."""
     reached = []

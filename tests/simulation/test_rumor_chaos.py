@@ -25,6 +25,7 @@ def sweep() -> Report:
     return report
 
 
+@pytest.mark.long
 def test_invariants_hold(sweep: Report) -> None:
     """The invariants hold under faults, and the cluster converges afterwards."""
     assert [] == [str(finding) for finding in sweep.violations]

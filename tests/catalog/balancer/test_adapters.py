@@ -155,6 +155,7 @@ def test_https_verifies_the_name_of_the_service(adapter, balancers, provide, tmp
     assert [] == servers["a"].seen
 
 
+@pytest.mark.long
 def test_the_libraries_are_imported_only_by_their_adapters():
     """None of them is a dependency."""
     code = "import sys, catalog.balancer; print({'httpx', 'requests', 'aiohttp'} & {*sys.modules})"

@@ -43,6 +43,7 @@ def serving(app):
             run(stop(task))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_ttl", [True, False], ids=["TTL", "check by the agent"])
 def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
     """The agent removes an instance that was critical for long, such as a frozen one."""
@@ -56,6 +57,7 @@ def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
     assert not agent.lookup("web").instances
 
 
+@pytest.mark.long
 def test_the_registration_outlives_its_agent(port, unused_address):
     """The new agent has lost everything."""
     address = unused_address.replace("127.0.0.1", "127.0.0.2")

@@ -79,6 +79,7 @@ def test_another_data_centre_stands_in():
             wait_until(lambda: port_of(web) == 81)
 
 
+@pytest.mark.long
 def test_a_forked_worker_follows_the_registry_itself(agent):
     """Web servers fork their workers after they have imported the application."""
     with Balancers(agent.address, config=PATIENT) as balancers:

@@ -47,6 +47,7 @@ def test_round_robin_follows_the_weights_exactly(weights):
     assert {str(n): one for n, one in enumerate(weights)} == send(pool, sum(weights))
 
 
+@pytest.mark.long
 @settings(max_examples=15)
 @given(WEIGHTS)
 def test_equally_fast_instances_share_by_weight(weights):
@@ -204,7 +205,7 @@ class Traffic(RuleBasedStateMachine):
         assert self.retries <= 2 + 0.2 * self.requests + 0.1 * self.now + 1e-9
 
 
-TestTraffic = Traffic.TestCase
+TestTraffic = pytest.mark.long(Traffic.TestCase)
 
 
 def test_an_outage_causes_only_the_retries_of_the_budget():

@@ -17,6 +17,8 @@ from catalog import AgentConfig, blocking
 from catalog.balancer import BalancerConfig, Balancers
 from tests.catalog.balancer.conftest import ADAPTERS, ERRORS, PATIENCE, wait_until
 
+pytestmark = pytest.mark.long
+
 TIMEOUT = 3.0
 
 

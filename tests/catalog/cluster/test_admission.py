@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
 import trio
 from attrs import evolve, frozen
 
@@ -63,6 +64,7 @@ async def test_a_server_that_left_does_not_return_below_the_version_in_force(
         assert "s3 lacks version 2 of the feature 'films'" in caplog.text
 
 
+@pytest.mark.long
 def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
     """So it works for any state machine."""
     code = "import sys, catalog.replicated; print(*sys.modules)"

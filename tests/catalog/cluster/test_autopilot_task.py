@@ -58,6 +58,7 @@ async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one
     )  # never below the number that bootstrapped it
 
 
+@pytest.mark.long
 async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(agents, eventually):
     """Before that the next restart would stop all writes."""
     rules = evolve(RULES, stable_seconds=3.0)
@@ -79,6 +80,7 @@ async def test_a_server_that_returns_without_data_is_unhealthy_until_it_votes(ag
     await eventually(is_well)
 
 
+@pytest.mark.long
 async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents, eventually):
     """An operator sees who is missing, and why."""
     servers = await agents.start_three(autopilot=RULES, hold=0.5)
@@ -98,6 +100,7 @@ async def test_without_a_leader_errors_and_stale_reports_name_the_voters(agents,
     assert -1 == (await first.ask(Health(Consistency.STALE))).failure_tolerance
 
 
+@pytest.mark.long
 async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventually):
     """Both the server and the others remember its admission."""
     first = await agents.start_server("s1", bootstrap_expect=1, autopilot=RULES)
@@ -115,6 +118,7 @@ async def test_a_server_that_was_let_in_restarts_from_its_disk(agents, eventuall
     assert ["s1", "s2"] == await voters_of(again)
 
 
+@pytest.mark.long
 async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, eventually):
     """It keeps its name, its earlier votes do not count, and it becomes a voter again."""
     servers = await agents.start_three(autopilot=RULES)
@@ -141,6 +145,7 @@ async def test_a_server_without_its_disk_is_removed_and_admitted_again(agents, e
     assert b"value" == found.value
 
 
+@pytest.mark.long
 async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually):
     """Its successor leads before it exits. If it returns, it becomes a voter again."""
     servers = await agents.start_three(autopilot=RULES)
@@ -162,6 +167,7 @@ async def test_a_leader_that_leaves_hands_over_and_is_removed(agents, eventually
     assert b"value" == found.value
 
 
+@pytest.mark.long
 async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents, eventually):
     """Any agent accepts these requests; an error lists the valid names."""
     servers = await agents.start_three(autopilot=RULES)
@@ -185,6 +191,7 @@ async def test_leadership_is_transferred_and_peers_are_removed_by_request(agents
     assert await client.ask(TransferLeadership()) not in (to, leader)
 
 
+@pytest.mark.long
 async def test_a_failed_server_is_made_to_leave(agents, eventually):
     """Its vote and node are removed although only two remain; live servers are refused."""
     servers = await agents.start_three(autopilot=RULES)

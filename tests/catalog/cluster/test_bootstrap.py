@@ -184,6 +184,7 @@ def test_a_new_disk_is_another_server():
     assert waits is not None
 
 
+@pytest.mark.long
 @given(st.data())
 def test_no_two_agreed_sets_share_a_server(data):
     """No order of gossip and restarts puts a server into two clusters."""

@@ -9,6 +9,8 @@ import pytest
 from catalog import Service, Unavailable
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 
+pytestmark = pytest.mark.long
+
 NEW = bytes(32)
 OLD_TEXT, NEW_TEXT = (base64.b64encode(key).decode() for key in (bytes(range(32)), NEW))
 

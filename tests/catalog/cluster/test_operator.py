@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import trio
 
 from catalog import Service
@@ -30,6 +31,7 @@ async def holder(agent):
     return found.session
 
 
+@pytest.mark.long
 async def test_a_session_ends_without_renewals(agents, eventually):
     """It lasts for its TTL, and renewals work at any agent and across leader changes."""
     servers = await agents.start_three()

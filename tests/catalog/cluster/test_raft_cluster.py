@@ -9,6 +9,7 @@ from catalog.cluster.operator import Health
 from catalog.cluster.requests import JoinGossip
 
 
+@pytest.mark.long
 async def test_agents_stay_with_their_first_cluster(agents, eventually, tmp_path, caplog):
     """This holds after a restart through the other cluster, and while the own server is down."""
     one, two = [await agents.start(name, server=True, bootstrap_expect=1) for name in ("s1", "s2")]

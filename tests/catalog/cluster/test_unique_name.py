@@ -8,6 +8,7 @@ import trio
 from catalog import Service, StartError
 
 
+@pytest.mark.long
 async def test_the_second_agent_with_a_name_ends(agents):
     """Its error names the address of the first one, whose services stay."""
     server = await agents.start_server("s", bootstrap_expect=1)

@@ -35,6 +35,7 @@ def start(path: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(line, stderr=subprocess.PIPE, text=True)
 
 
+@pytest.mark.long
 async def test_services_follow_the_file(tmp_path, eventually):
     """SIGHUP or a request reloads it; restart-only settings are named, invalid ones refused."""
     path, address = tmp_path / "agent.toml", f"127.0.0.1:{free_ports(1)[0]}"

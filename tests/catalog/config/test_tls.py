@@ -74,6 +74,7 @@ async def test_unauthenticated_callers_are_refused_with_a_reason(agents, issue, 
         assert says in caplog.text + str(refused.value)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("certificate", "says"),
     [(("s2", CLIENT), "lacks the name server."), (("s9", ROLE), "lacks the name s2")],

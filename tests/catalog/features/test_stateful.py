@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -48,6 +49,8 @@ from catalog.store.write import encode
 from catalog.watch.local_copy import LocalCopy
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry, decode
+
+pytestmark = pytest.mark.long
 
 NODES = ("n1", "n2")
 NAMES = ("web", "db", "mail")

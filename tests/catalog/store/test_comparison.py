@@ -63,6 +63,7 @@ class Text(Query[str]):
 FEATURE = Feature("notes", [NOTES], [Put], [Text])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("length", [1, DIGEST_INLINE_BYTES_MAX], ids=["small", "large"])
 async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
     autojump_clock, monkeypatch, caplog, length
@@ -88,6 +89,7 @@ async def test_a_server_that_differs_is_unhealthy_and_passes_its_requests_on(
             assert (Note("b", "y"),) == await anext(copy)
 
 
+@pytest.mark.long
 async def test_a_release_with_another_index_and_order_of_fields_causes_no_alarm(autojump_clock):
     """The servers go on comparing their states during its rollout."""
     table = Table("notes", Reordered, "name", {"text": lambda row: row.text})
@@ -115,6 +117,7 @@ def test_the_digest_depends_on_the_rows_and_not_on_a_restore():
     assert restored.state_digest() == store.state_digest() != other.state_digest()
 
 
+@pytest.mark.long
 def test_a_set_has_the_same_encoding_in_each_process():
     """Its own order depends on the seed of the hash function."""
     program = "from catalog import dumps; print(dumps(frozenset('abcdefgh'), frozenset[str]))"

@@ -169,6 +169,7 @@ def test_an_oversized_snapshot_is_refused(old, new, monkeypatch):
         AppendChunk.of("r1", 0, bytes(SNAPSHOT_CHUNK_BYTES + 1), b"")
 
 
+@pytest.mark.long
 @settings(max_examples=50, deadline=None)
 @given(st.data())
 def test_replicas_are_equal_however_the_log_is_cut(data):

@@ -128,6 +128,7 @@ async def test_a_rolling_upgrade_takes_effect_with_the_last_server(autojump_cloc
         await cluster.settle()
 
 
+@pytest.mark.long
 async def test_a_rollback_is_possible_until_the_version_is_raised(autojump_clock):
     """The old release reads the log and the snapshots that the new one wrote."""
     async with open_cluster(FIRST) as cluster:
@@ -156,6 +157,7 @@ async def test_a_server_that_is_rolled_back_too_late_stops(autojump_clock):
         await roll_back()
 
 
+@pytest.mark.long
 async def test_a_new_feature_waits_for_all_servers(autojump_clock):
     """Its triggers do not run before, or the replicas would differ."""
     async with open_cluster(FIRST) as cluster:
@@ -252,6 +254,7 @@ UNLABELLED_RELEASE = Feature("counters", [COUNTERS], [Set])
 LABELLED_RELEASE = Feature("counters", [LABELLED], [SetLabelled], version=2)
 
 
+@pytest.mark.long
 async def test_a_new_field_is_refused_until_its_version_is_in_force(autojump_clock):
     """The servers of the old release would stop at that entry."""
     async with open_cluster(UNLABELLED_RELEASE) as cluster:
@@ -280,6 +283,7 @@ async def test_a_subscriber_of_the_old_release_learns_that_it_cannot_read_a_row(
                 await anext(counters)
 
 
+@pytest.mark.long
 async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_lacks(
     autojump_clock, caplog
 ):
@@ -301,6 +305,7 @@ async def test_a_removed_server_that_returns_with_the_old_release_says_what_it_l
         assert [2] * 4 == [server.db.version("counters") for server in cluster.servers]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("entries", [1, 100], ids=["from its log", "from its snapshot"])
 async def test_a_server_without_a_feature_of_its_cluster_stops(autojump_clock, entries):
     """It names the feature."""

@@ -94,6 +94,7 @@ async def test_a_restored_snapshot_wakes_all_readers(watched, write, nursery) ->
     assert watched.restored == 1
 
 
+@pytest.mark.long
 async def test_readers_of_other_topics_are_not_woken(watched, write, nursery) -> None:
     """Ten thousand readers sleep through changes of a service, a key and a node."""
     groups = ("keys", "key"), ("keys", "prefix"), ("services", "service"), ("services", "node")

@@ -92,6 +92,7 @@ def test_the_outcome_is_checked():
         simulate(COUNTER, workload=work, outcome=outcome, seconds=1, servers=1, clients=0)
 
 
+@pytest.mark.long
 async def test_a_test_can_choose_the_faults(autojump_clock):
     """A partition stops a client, and a server that crashed catches up by a snapshot."""
     async with open_cluster(COUNTER) as cluster:

@@ -120,6 +120,7 @@ async def test_one_address_joins_all_servers_of_both(agents, until):
     await until(far, s1_a=ALIVE, s2_a=ALIVE, s3_a=LEFT, t1_b=ALIVE)
 
 
+@pytest.mark.long
 async def test_a_restarted_server_rejoins_without_seeds(agents, pair, until, crash):
     """It has a new address. Until it returns it counts as failed, and the error says so."""
     one, two = pair
@@ -137,6 +138,7 @@ async def test_a_restarted_server_rejoins_without_seeds(agents, pair, until, cra
     assert b"v" == found.value
 
 
+@pytest.mark.long
 async def test_a_subscription_goes_on_after_the_other_data_centre_was_down(agents, pair, crash):
     """It answers meanwhile, says how old that is, and misses nothing."""
     one, two = pair
@@ -156,6 +158,7 @@ async def test_a_subscription_goes_on_after_the_other_data_centre_was_down(agent
                     break
 
 
+@pytest.mark.long
 async def test_a_failed_server_is_dismissed_by_name(pair, until, crash):
     """Then it counts as one that has left; a living one does not."""
     one, _ = pair
@@ -228,6 +231,7 @@ async def test_the_wan_port_serves_servers_only(pair, caplog):
     assert await one.at("b").get("k") is None
 
 
+@pytest.mark.long
 async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
     """One request in any data centre changes them, and they survive a restart."""
     old, new = (base64.b64encode(bytes([number]) * 32).decode() for number in (1, 2))

@@ -195,6 +195,7 @@ async def test_names_may_have_a_data_centre(ask):
         assert (Rcode.NXDOMAIN, []) == await ask(name)
 
 
+@pytest.mark.long
 async def test_an_unreachable_data_centre_differs_from_an_unknown_one(ask, agents):
     """Lookups of its names fail, instead of reporting that they do not exist."""
     await agents.crash("n1")  # the later of the two
@@ -202,6 +203,7 @@ async def test_an_unreachable_data_centre_differs_from_an_unknown_one(ask, agent
     assert (Rcode.SERVFAIL, []) == await ask("web.service.away.consul")
 
 
+@pytest.mark.long
 async def test_the_command_asks_any_data_centre(run, home):
     """Keys, services, sessions, members; and lists the data centres with their servers."""
     assert 0 == (await run("kv put a 1 --dc away"))[0]

@@ -72,6 +72,7 @@ async def test_a_key_expires_in_an_idle_cluster(autojump_clock, failover):
         assert -0.001 <= late < (2 if failover else 0.1)
 
 
+@pytest.mark.long
 async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
     """Changes of other keys do not push a waiting watcher out of the history."""
     async with open_cluster(Leases[int]) as cluster, trio.open_nursery() as nursery:
@@ -89,6 +90,7 @@ async def test_only_a_watcher_that_does_not_read_loses_changes(autojump_clock):
                 await anext(idle)
 
 
+@pytest.mark.long
 def test_no_key_is_taken_over_before_its_ttl_has_passed(tmp_path):
     """Owners abandon a key under crashes and partitions, in runs of ten TTLs."""
     ttl, takeovers = 2.0, []

@@ -78,6 +78,7 @@ async def test_a_wait_for_a_lock_can_be_cancelled_at_any_moment(autojump_clock):
             assert await lock.read(Lock.is_free)
 
 
+@pytest.mark.long
 async def test_an_item_returns_after_an_outage(autojump_clock):
     """The call has timed out long before its command is applied."""
     async with open_cluster(Queue[int]) as cluster:
@@ -111,6 +112,7 @@ async def test_a_client_that_is_cancelled_as_a_whole_loses_no_item():
         assert taken + await queue.do(Queue.take, 100) == list(range(0, 100, 3))
 
 
+@pytest.mark.long
 def test_a_wait_for_an_item_in_asyncio_loses_nothing():
     """The item may be on its way between the two threads when the task is cancelled."""
 
@@ -153,6 +155,7 @@ async def test_a_lease_that_is_too_short_is_an_error(autojump_clock, lease, erro
         assert await lock.read(Lock.is_free)
 
 
+@pytest.mark.long
 def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
     """Its server is cut off, so an attempt to release the lock takes long."""
     network, inside = MemoryNetwork(), []
@@ -188,6 +191,7 @@ def test_an_asyncio_block_is_cancelled_before_the_next_one_begins():
     assert inside == ["begin", "end"] * 2
 
 
+@pytest.mark.long
 def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
     """Servers in other processes could hand the lock on meanwhile."""
     has_ended = threading.Event()
@@ -206,6 +210,7 @@ def test_an_asyncio_block_is_cancelled_while_the_trio_thread_is_busy():
     assert asyncio.run(main())
 
 
+@pytest.mark.long
 def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
     """`check` looks at the clock itself."""
 

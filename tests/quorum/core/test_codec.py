@@ -35,6 +35,7 @@ def test_unpack_undoes_pack(entries: Entries) -> None:
     assert entries == unpack(pack(entries))
 
 
+@pytest.mark.long
 @given(runs())
 def test_both_directions_keep_the_bytes(entries: Entries) -> None:
     """A run that was packed or unpacked carries its bytes, and packs to the same object again."""

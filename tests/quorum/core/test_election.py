@@ -67,6 +67,7 @@ def test_a_campaign_at_the_start_is_a_pre_vote():
         make(campaign_at_start=True, lease_drift=0.1)
 
 
+@pytest.mark.long
 def test_campaigns_at_the_start_keep_all_invariants():
     """The simulator restarts servers at any moment."""
     for seed in range(1, 9):

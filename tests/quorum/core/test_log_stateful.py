@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import hypothesis.strategies as st
+import pytest
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from quorum.core.log import Log
 from quorum.core.messages import Entries, Entry, Kind, Members, SnapshotMark
+
+pytestmark = pytest.mark.long
 
 NAMES = st.sets(st.sampled_from("abcd"), min_size=1).map(tuple)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 
 import hypothesis.strategies as st
+import pytest
 from attrs import evolve
 from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
@@ -202,5 +203,5 @@ class PlainCluster(Cluster):
 
 TestCluster = Cluster.TestCase
 TestCluster.settings = settings(max_examples=80, stateful_step_count=50, deadline=None)
-TestPlainCluster = PlainCluster.TestCase
+TestPlainCluster = pytest.mark.long(PlainCluster.TestCase)
 TestPlainCluster.settings = settings(max_examples=80, stateful_step_count=50, deadline=None)

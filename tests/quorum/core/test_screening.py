@@ -79,6 +79,7 @@ def test_empty_commands_are_limited_by_their_number(group, monkeypatch):
     assert effects[1].reason is Refusal.OVERLOADED
 
 
+@pytest.mark.long
 def test_non_members_and_a_stalled_disk_do_not_fill_the_memory(group):
     """Unknown names are not remembered, and replies that wait for the disk have a limit."""
     group.slow_disks.add("b")
@@ -135,6 +136,7 @@ def attack(group, random):
         group.step(name, SnapshotArrived(sender, message.term, message.round, message.mark))
 
 
+@pytest.mark.long
 def test_no_message_makes_a_core_fail(make_group):
     """All that it sends afterwards can be encoded, and it can restart from all that it writes."""
     for seed in range(60):

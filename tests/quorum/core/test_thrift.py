@@ -109,6 +109,7 @@ def test_a_follower_with_callers_is_not_deferred(make_group, reads):
     assert write(group) == {"b", "c"}
 
 
+@pytest.mark.long
 def test_a_follower_that_is_catching_up_is_not_deferred():
     """With this seed's window of one entry, three followers received one entry per heartbeat."""
     assert run(3100266).violations == []

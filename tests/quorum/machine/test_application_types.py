@@ -327,6 +327,7 @@ def test_a_class_with_a_tag_cannot_be_renamed():
         check_upgrade(keeper(Deposit | Withdraw), keeper(Deposit | Fee))
 
 
+@pytest.mark.long
 def test_pydantic_is_not_imported():
     """It is no dependency."""
     code = "import sys, quorum.machine.cattrs_types; assert 'pydantic' not in sys.modules"

@@ -6,6 +6,10 @@ import os
 import subprocess
 import sys
 
+import pytest
+
+pytestmark = pytest.mark.long
+
 PROGRAM = "from quorum.machine.environment import describe_environment as it; print(it())"
 
 

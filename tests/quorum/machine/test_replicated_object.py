@@ -236,6 +236,7 @@ plain = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.text("abcde", max_size=2), st.integers(0, 3)), max_size=8), plain)
 def test_a_snapshot_has_all_of_the_state(puts, thing):
     """A machine restored from it is equal, order of dicts included, and goes on alike."""
@@ -421,6 +422,7 @@ def test_generic_classes_hold_what_they_are_annotated_with():
         add.encode(("times",), 1, (("noon", noon[1].replace(fold=1)),), {})
 
 
+@pytest.mark.long
 def test_a_class_passes_the_simulator():
     """Every replica gives the same results under crashes, partitions and snapshots."""
     for seed in range(3):

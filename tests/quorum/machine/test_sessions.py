@@ -451,6 +451,7 @@ def logs(draw: st.DrawFn) -> list[tuple[int, bytes]]:
     return log
 
 
+@pytest.mark.long
 @given(logs(), st.integers(0, 2**32))
 def test_replicas_agree_with_the_model_however_runs_are_cut(log, seed):
     """Results and snapshots are equal for any run boundaries and any restores between them."""
@@ -501,6 +502,7 @@ def draw_request(random: Random) -> bytes:
     )
 
 
+@pytest.mark.long
 def test_sessions_hold_in_the_simulator(run_seed):
     """Through crashes, snapshots and elections all replicas give the same results."""
     for seed in range(run_seed, run_seed + 4):

@@ -56,6 +56,7 @@ def test_other_types_are_left_to_cattrs(kind):
     assert simple_hooks(GenericAlias(list, kind)) is None
 
 
+@pytest.mark.long
 def test_patroni_does_not_load_cattrs():
     """Neither commands, nor snapshots, nor the queries of `patronictl` need it."""
     program = """

@@ -568,6 +568,7 @@ def test_only_one_partial_snapshot_is_kept():
     assert None is resume_cache.take("ann", MARK)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("rate", "size"), [(1024, 200 << 10), (10e6, 50 << 20)])
 async def test_a_transfer_can_be_rate_limited(autojump_clock, nursery, rate, size):
     """A rate-limited transfer does not count as stalled."""

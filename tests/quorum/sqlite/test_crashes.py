@@ -22,6 +22,8 @@ from quorum.recover import recover
 from tests.quorum.sqlite.shop import Shop, ShopWithPrices
 from tests.quorum.sqlite.traced import ITEMS, STRACE, Image, Replay
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[3]
 
 

@@ -152,6 +152,7 @@ REQUESTS = st.one_of(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=15, deadline=None)
 @given(st.lists(REQUESTS, min_size=10, max_size=25))
 def test_runs_and_restores_change_no_result_no_row_and_no_session(payloads):
@@ -282,6 +283,7 @@ def test_state_outside_the_database_and_a_changed_schema_are_refused(tmp_path):
     changed.close()
 
 
+@pytest.mark.long
 def test_the_simulator_runs_a_database_and_finds_a_command_that_is_not_deterministic(tmp_path):
     """Clients, invariants and the comparison with a replay work as for other objects."""
     calls = iter(range(10**9))

@@ -62,6 +62,7 @@ async def test_a_restart_applies_nothing_again_and_the_log_is_compacted_without_
     assert [*ITEMS, "more"] == await cluster.replicas["ann"].read(Shop.names)
 
 
+@pytest.mark.long
 async def test_a_new_server_gets_a_copy_after_an_upgrade_and_keeps_only_the_database(
     nursery, tmp_path
 ):
@@ -88,6 +89,7 @@ async def test_a_new_server_gets_a_copy_after_an_upgrade_and_keeps_only_the_data
     assert not cluster.failures
 
 
+@pytest.mark.long
 async def test_a_slow_command_causes_no_election_and_delays_no_local_read(nursery, tmp_path):
     """It lasts for several election timeouts on all servers. They can be stopped during one."""
     release = threading.Event()
@@ -115,6 +117,7 @@ async def test_a_slow_command_causes_no_election_and_delays_no_local_read(nurser
     assert not cluster.failures
 
 
+@pytest.mark.long
 async def test_slow_queries_block_no_write_and_end_with_their_callers(nursery, tmp_path):
     """All threads for reads are busy, and are free again after the cancellation."""
     cluster = await start_cluster(nursery, tmp_path, names=("ann",))
@@ -129,6 +132,7 @@ async def test_slow_queries_block_no_write_and_end_with_their_callers(nursery, t
         assert ITEMS == await ann.read(Shop.names)
 
 
+@pytest.mark.long
 async def test_a_changed_database_is_found_by_the_comparison(nursery, tmp_path):
     """Equal rows agree, whatever their files look like, and the odd server is outvoted."""
     cluster = await start_cluster(nursery, tmp_path)
@@ -143,6 +147,7 @@ async def test_a_changed_database_is_found_by_the_comparison(nursery, tmp_path):
     assert cluster.servers["bob"].statistics().difference is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("source", ["backup", "directory"])
 async def test_a_new_cluster_begins_with_a_backup_or_a_survivor(nursery, tmp_path, source):
     """It has all rows, tells the object once, and restarts."""

@@ -179,6 +179,7 @@ def test_a_power_cut_anywhere_loses_nothing_acknowledged(restart_before: int) ->
             assert found in EXPECTED[done : done + 2], (operation, done)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "error",
     [OSError(errno.EIO, "broken"), OSError(errno.ENOSPC, "full"), KeyboardInterrupt()],
@@ -243,6 +244,7 @@ def test_commands_leave_room_for_votes() -> None:
     assert last == found.entries.last
 
 
+@pytest.mark.long
 def test_recovery_can_be_interrupted_and_repeated() -> None:
     """A power cut during the recovery from a power cut changes nothing of what is found."""
     for operation in faults(-1):
@@ -282,6 +284,7 @@ def segments(journal: dict[str, bytes]) -> list[str]:
     return [name for name in sorted(journal) if name.startswith("journal")]
 
 
+@pytest.mark.long
 def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
     """A flipped bit in any record, the last one included, is refused and changes nothing."""
     assert len(segments(journal)) >= 2
@@ -298,6 +301,7 @@ def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
             assert before == contents(disk), (name, bit)
 
 
+@pytest.mark.long
 def test_a_flipped_bit_behind_the_records_loses_nothing(journal: dict[str, bytes]) -> None:
     """Space that was filled and not used holds nothing to be lost."""
     name = segments(journal)[-1]
@@ -312,6 +316,7 @@ def test_a_flipped_bit_behind_the_records_loses_nothing(journal: dict[str, bytes
             continue
 
 
+@pytest.mark.long
 def test_every_cut_file_is_noticed(journal: dict[str, bytes]) -> None:
     """No crash makes a file shorter than it was; one that is, is refused."""
     for name in segments(journal):

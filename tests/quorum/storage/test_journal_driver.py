@@ -9,6 +9,7 @@ from attrs import evolve
 from quorum import JournalStorage, MemoryNetwork, StorageError, open_server
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("in_thread", [True, False])
 async def test_servers_come_back_from_their_journals(real_cluster, tmp_path, in_thread):
     """Stop all, start all: what was acknowledged is there, from log and from snapshots."""

@@ -231,6 +231,7 @@ async def test_a_snapshot_that_comes_in_may_fail_and_leaves_nothing(operation: s
     await storage.close()
 
 
+@pytest.mark.long
 async def test_a_large_snapshot_is_never_whole_in_memory(tmp_path: Path) -> None:
     """A snapshot of 64 MiB needs only a few MiB of memory."""
     storage = JournalStorage(tmp_path, node="n1", cluster="test")

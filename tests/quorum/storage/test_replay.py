@@ -52,6 +52,7 @@ def same(model: Model, found: Recovered) -> bool:
     )
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_any_history_is_found_again(data: st.DataObject) -> None:

@@ -13,6 +13,8 @@ from quorum import MachineFailed, Replicated, command
 from quorum.machine.commands import encode
 from quorum.testing import check_machine
 
+pytestmark = pytest.mark.long
+
 
 @define
 class Suspect:

@@ -126,6 +126,7 @@ async def test_commands_and_watches_survive_the_loss_of_the_only_known_server(se
         await client.read(App.get)
 
 
+@pytest.mark.long
 async def test_a_request_whose_reply_is_lost_takes_effect_once(servers, monkeypatch):
     """Every command and change is carried out, loses its connection, and is then repeated."""
     await servers.start("a")
@@ -201,6 +202,7 @@ async def test_a_minority_answers_no_read_and_names_the_missing_voters(servers):
             await client.read(App.get)
 
 
+@pytest.mark.long
 async def test_a_client_stays_with_its_cluster(servers):
     """Its session would mean another client's in another cluster."""
     for name in "ab":
@@ -250,6 +252,7 @@ async def test_the_command_line_changes_members_through_any_server(servers, caps
     assert [line[0] for line in capsys.readouterr().out.splitlines()] == ["a", "b", "d"]
 
 
+@pytest.mark.long
 async def test_threads_and_asyncio_watch_a_key_expire_and_hold_a_lock(servers, monkeypatch):
     """The watch outlasts several polls. Neither client uses a `with` block."""
     monkeypatch.setattr(protocol, "POLL_SECONDS", 0.05)

@@ -364,6 +364,7 @@ async def test_a_server_whose_state_agrees_again_serves_again(autojump_clock):
         assert 1 == await cluster.replicas[victim].do(Ledger.add)
 
 
+@pytest.mark.long
 async def test_restarts_and_snapshots_raise_no_alarm(autojump_clock, caplog):
     """Each server restarts from its own snapshot, or from the leader's."""
     async with running(snapshot_entries=12, tail_entries=0) as (cluster, _, _):
@@ -460,6 +461,7 @@ async def test_a_digest_that_fails_stops_no_server(autojump_clock, caplog):
         assert {"state_not_compared"} == warnings(caplog)
 
 
+@pytest.mark.long
 async def test_slow_digests_take_at_most_a_twentieth_of_the_time(autojump_clock, monkeypatch):
     """Here each seems to take 0.1 s, and a difference is still found."""
     ticks, times = count(), {}
@@ -490,6 +492,7 @@ async def test_entries_that_only_carry_the_time_need_no_new_digest(autojump_cloc
         assert cluster.servers[leader].statistics().compared > 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
 async def test_a_large_state_is_compared_outside_the_event_loop(fork):
     """This uses the real clock, because a child process or a thread does the work."""

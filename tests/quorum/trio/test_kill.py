@@ -18,6 +18,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 import trio
 from attrs import define, field
 
@@ -35,6 +36,8 @@ from quorum import (
 )
 from quorum.testing.simulation.linearizability import Operation, unexplained
 from quorum.testing.simulation.machines import Lists
+
+pytestmark = pytest.mark.long
 
 NAMES = ("a", "b", "c")
 CONFIG = Config(

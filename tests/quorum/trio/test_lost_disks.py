@@ -38,6 +38,7 @@ async def grow(cluster):
         await ready(cluster, name)
 
 
+@pytest.mark.long
 async def test_disks_can_be_replaced_one_by_one_guided_by_readiness(cluster, autojump_clock):
     """On a slow network a server has the state long before its vote counts."""
     cluster.config, cluster.network.delay = Config.wan(), 0.05

@@ -85,6 +85,7 @@ class FileJournal(Journal):
 COMMANDS = [b"%d" % number for number in range(35)]
 
 
+@pytest.mark.long
 async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_path):
     """The leader refuses commands while too many wait, and all accepted ones are applied."""
     config = evolve(SMALL_LOG, unapplied_bytes_max=10_000)
@@ -133,6 +134,7 @@ async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
         ann.peek(lambda it: it.total)
 
 
+@pytest.mark.long
 async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nursery, tmp_path):
     """A restart applies only what followed the last sync, and a failed transfer is repeated."""
     cluster = await start_cluster(nursery, tmp_path, FileJournal)

@@ -163,6 +163,7 @@ async def test_a_command_whose_result_cannot_arrive_was_applied(replicas, autoju
     assert 1 == await replicas[0].read(lambda counter: counter.total)
 
 
+@pytest.mark.long
 async def test_an_answer_that_is_lost_after_a_long_idle_time_leaves_no_doubt(
     nursery, autojump_clock
 ):
@@ -251,6 +252,7 @@ async def test_everything_ends_when_the_server_has_stopped(nursery, autojump_clo
     assert 3 == len(errors)
 
 
+@pytest.mark.long
 async def test_a_session_that_ended_is_replaced(nursery, autojump_clock):
     """An hour of silence costs a caller nothing."""
     slow = Config(heartbeat=5, election_timeout=50, disk_grace=50)

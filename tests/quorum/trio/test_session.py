@@ -510,6 +510,7 @@ async def test_a_machine_without_sessions_is_found_out(autojump_clock, cluster):
             pass
 
 
+@pytest.mark.long
 async def test_a_session_opens_without_a_leader(autojump_clock, cluster):
     """So a web server can answer its health checks. The session is registered later."""
     await cluster.start()

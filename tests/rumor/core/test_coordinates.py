@@ -26,6 +26,7 @@ from rumor.testing.bench import Bench, address_of, only
 from tests.simulation.gossip.scenarios.coordinates import DRIFT_MAX, NETS, drift, settle
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("net", NETS)
 def test_coordinates_converge_on_known_topologies(net: str) -> None:
     """After 1,000 measurements of each member, distances are near the truth.
@@ -39,6 +40,7 @@ def test_coordinates_converge_on_known_topologies(net: str) -> None:
     assert worst <= 2 * worst_max
 
 
+@pytest.mark.long
 def test_a_net_does_not_drift_away() -> None:
     """Four members far off the origin are pulled back towards it as a whole, as Serf demands."""
     assert 0.7 < drift(seed=0) <= DRIFT_MAX
@@ -85,6 +87,7 @@ huge = st.builds(
 )
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.one_of(anything, huge), numbers | st.floats(0, ROUND_TRIP_MAX))))
 def test_the_point_stays_finite_whatever_is_measured(
     measured: list[tuple[Coordinate, float]],

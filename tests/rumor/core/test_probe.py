@@ -58,6 +58,7 @@ def test_each_period_probes_one_member_in_turn() -> None:
     assert len(set(rounds)) > 5
 
 
+@pytest.mark.long
 def test_a_new_member_gets_a_random_place_in_the_round() -> None:
     """Over many seeds it is probed early, late, and in between."""
     places = Counter[int]()

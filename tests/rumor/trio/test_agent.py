@@ -182,6 +182,7 @@ async def test_a_leaving_member_is_reported_as_left(clock: Clock, open_port: Ope
         assert a.members["x"].health is Health.LEFT
 
 
+@pytest.mark.long
 async def test_a_crashed_member_is_suspected_and_then_failed(
     clock: Clock, open_port: OpenPort
 ) -> None:
@@ -341,6 +342,7 @@ async def test_seeds_that_come_late_are_found(
                 await eventually(lambda: set(a.members) == set(b.members) == {"a", "b"}, 3)
 
 
+@pytest.mark.long
 async def test_loss_causes_no_false_failures_or_missed_updates(
     autojump_clock: Clock, network: MemoryNetwork
 ) -> None:
@@ -356,6 +358,7 @@ async def test_loss_causes_no_false_failures_or_missed_updates(
             assert dict(agent.members["n3"].meta) == {"k": "v"}
 
 
+@pytest.mark.long
 async def test_a_join_reaches_nearly_all_of_fifty_at_once_and_the_rest_soon(
     autojump_clock: Clock,
     network: MemoryNetwork,
@@ -435,6 +438,7 @@ async def test_a_paused_agent_handles_messages_before_timers(
         assert suspicions == []
 
 
+@pytest.mark.long
 async def test_blocked_datagrams_cause_no_suspicion(
     autojump_clock: Clock,
     network: MemoryNetwork,

@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 
+import pytest
 import trio
 
 from rumor import Config, Failed, Health, Suspected, open_agent
@@ -93,6 +94,7 @@ class TrappedPort:
         return data, source
 
 
+@pytest.mark.long
 async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() -> None:
     """After the pause it suspects no member, counts no failed probe, and asks no helpers."""
     trap, config = Trap(), Config(**SETTINGS)  # type: ignore[arg-type]

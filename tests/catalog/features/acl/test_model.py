@@ -218,6 +218,7 @@ def leaks(model: Model, request: str, response: str) -> Iterator[str]:
             yield f"{request} shows {mark} without {needs!r}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("default", ["deny", "allow"])
 async def test_all_requests_agree_with_the_model(agents, nursery, default):
     """The test uses the anonymous token, an unknown token and random tokens."""

@@ -133,6 +133,7 @@ async def test_the_health_of_servers_can_be_read_without_a_leader(agents, acl, e
     assert (await follower.ask(Health(Consistency.STALE, acl_token="root"))).servers
 
 
+@pytest.mark.long
 async def test_another_data_centre_uses_the_primarys_tokens(agents, acl, make_token, eventually):
     """Local tokens are excluded. A query fails over with its own token."""
     acl = evolve(acl, primary_datacenter="dc1")

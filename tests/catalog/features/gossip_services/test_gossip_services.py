@@ -187,6 +187,7 @@ async def test_an_instance_can_change_its_replication(mixed, eventually):
     await eventually(is_back)
 
 
+@pytest.mark.long
 async def test_gossip_services_outlive_the_servers(mixed, agents):
     """Lookups keep the last Raft instances; a list fails instead of being incomplete."""
     _, x, y = mixed

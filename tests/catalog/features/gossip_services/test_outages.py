@@ -153,6 +153,7 @@ async def test_a_reader_can_change_agents_without_servers(cluster, pair, autojum
     assert waited.cancelled_caught
 
 
+@pytest.mark.long
 async def test_a_hundred_large_services_fit_whatever_the_checks_of_the_node_are(
     pair, autojump_clock
 ):

@@ -17,6 +17,7 @@ async def leader_of(servers):
         return await next(iter(servers.values())).wait_leader()
 
 
+@pytest.mark.long
 async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, nursery, eventually):
     """Gossip ends the session, the lock-delay holds, the token grows, and the holder fails."""
     servers = await agents.start_three()
@@ -93,6 +94,7 @@ async def test_draining_and_maintenance_are_visible_at_other_agents(agents, even
     assert ["b"] == await seen()
 
 
+@pytest.mark.long
 async def test_a_client_without_servers_answers_from_its_copies(agents, eventually):
     """Cached lookups succeed and report their age; other requests fail."""
     server = await agents.start_server("s1", bootstrap_expect=1)
@@ -114,6 +116,7 @@ async def test_a_client_without_servers_answers_from_its_copies(agents, eventual
                 await user.lookup("web")
 
 
+@pytest.mark.long
 async def test_registrations_survive_their_agent_and_removals_too(agents, eventually, tmp_path):
     """A client agent with a data directory restarts with the same registrations."""
     server = await agents.start_server("s1", bootstrap_expect=1)
@@ -141,6 +144,7 @@ async def test_registrations_survive_their_agent_and_removals_too(agents, eventu
     await eventually(has_forgotten)
 
 
+@pytest.mark.long
 async def test_when_most_clients_fail_at_once_they_stay_in_use(agents, eventually):
     """Protection against mass eviction keeps them, and the result reports that."""
     servers = await agents.start_three(eviction_share=0.3, eviction_window=30.0)

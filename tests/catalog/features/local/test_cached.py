@@ -86,6 +86,7 @@ async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
     assert 2 == len(servers.lookups)
 
 
+@pytest.mark.long
 async def test_without_servers_the_copy_answers_and_says_its_age(cached, servers, autojump_clock):
     """The copy is used at any age. A service that was never looked up has no copy."""
     await cached.lookup(Lookup("web", max_age=1.0))

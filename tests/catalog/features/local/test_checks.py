@@ -154,6 +154,7 @@ async def test_each_probe_opens_a_connection_without_cookies(checker, nursery):
     assert not [data for _, data in requests if b"cookie" in data.lower()]
 
 
+@pytest.mark.long
 async def test_checks_do_not_wait_for_services_that_hang(checker, server, nursery, eventually):
     """Two hundred probes without an answer delay no other."""
     checks = [HttpCheck(f"http://{server}/silent", interval=0.01, timeout=60.0)] * 200

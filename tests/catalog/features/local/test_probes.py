@@ -59,6 +59,7 @@ async def test_a_scripts_exit_code_is_the_state(checker, text, status, says):
     assert len(output) <= 4096
 
 
+@pytest.mark.long
 async def test_a_script_that_takes_too_long_is_killed(checker):
     """A missing script, or one on an agent without scripts, is critical too."""
     with trio.fail_after(20):
@@ -72,6 +73,7 @@ async def test_a_script_that_takes_too_long_is_killed(checker):
     assert (Status.CRITICAL, True) == (found, "enable_script_checks" in output)
 
 
+@pytest.mark.long
 async def test_a_slow_script_is_killed_with_its_children(checker, tmp_path):
     """Otherwise they would accumulate, one with every interval."""
     sign = tmp_path / "alive"
@@ -86,6 +88,7 @@ async def test_a_slow_script_is_killed_with_its_children(checker, tmp_path):
     assert not sign.exists()
 
 
+@pytest.mark.long
 async def test_a_script_ends_before_its_background_processes(checker, tmp_path):
     """They keep its output open, and neither delay the result nor change it."""
     sign = tmp_path / "ended"

@@ -72,6 +72,7 @@ async def test_a_program_registers_its_service_again(agents, eventually, token):
         await eventually(deregistered)
 
 
+@pytest.mark.long
 async def test_maintenance_of_a_configured_service_survives_a_restart(agents):
     """The agent's own process registers the service again, but knows nothing of its maintenance."""
     agent = await agents.start_server("s", bootstrap_expect=1)

@@ -165,6 +165,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=STEPS)
 def test_only_failed_nodes_are_kept_and_only_while_frozen(write, steps):

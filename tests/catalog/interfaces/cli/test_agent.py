@@ -201,6 +201,7 @@ def test_an_unreachable_agent_is_reported_in_one_line(capsys: Capture) -> None:
     assert err.count("\n") == 1
 
 
+@pytest.mark.long
 def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
     """The status is 3, and the line names the address."""
     status, line = refusal("--dev", "--bind", taken)
@@ -210,6 +211,7 @@ def test_a_taken_port_is_reported_in_one_line(taken: str) -> None:
     assert taken in line
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "cluster"), [("n2", "mine"), ("n1", "theirs")], ids=["server", "cluster"]
 )
@@ -237,6 +239,7 @@ async def test_a_foreign_directory_is_reported_in_one_line(
         assert str(tmp_path) in line
 
 
+@pytest.mark.long
 def test_unreachable_join_addresses_are_reported_in_one_line() -> None:
     """The status is 3 after the timeout, and the line names the addresses."""
     nobody = free_address()
@@ -275,6 +278,7 @@ async def test_servers_that_start_together_find_each_other(tmp_path: Path, capsy
     assert leader in names
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_an_agent_leaves_at_a_signal(number: signal.Signals) -> None:
     """It logs its address and its shutdown, and exits with status 0."""

@@ -109,6 +109,7 @@ def test_help_lists_every_command_and_every_exit_status(capsys: Capture) -> None
     assert "Examples:" in out
 
 
+@pytest.mark.long
 def test_the_module_is_the_command() -> None:
     """`python -m catalog` ends with the status that the command gives."""
     done = subprocess.run(
@@ -201,6 +202,7 @@ def test_a_configuration_file_is_checked_without_an_agent(tmp_path: Path, capsys
     assert "'nam'" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_shells_complete_the_command(capsys: Capture) -> None:
     """The script is for the chosen shell, and knows the commands. Cyclopts writes it."""
     assert 0 == main(["completion", "zsh"])

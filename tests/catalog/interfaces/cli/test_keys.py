@@ -144,6 +144,7 @@ async def test_a_program_runs_under_a_lock(agent: Agent) -> None:
     assert "" == found.session
 
 
+@pytest.mark.long
 async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_path: Path) -> None:
     """The command prints one line and exits with status 5."""
     async with agent.lock("jobs/1"):
@@ -153,6 +154,7 @@ async def test_a_lock_that_is_not_free_in_time_runs_nothing(agent: Agent, tmp_pa
     assert not (tmp_path / "f").exists()
 
 
+@pytest.mark.long
 async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: Path) -> None:
     """Its children are ended too, and the status is 6."""
     await agent.register(Service("any"))  # by then the node is in the catalog
@@ -174,6 +176,7 @@ async def test_a_program_is_ended_when_its_lock_is_lost(agent: Agent, tmp_path: 
     assert ended.exists()
 
 
+@pytest.mark.long
 async def test_a_signal_ends_the_program_and_frees_the_lock(agent: Agent, tmp_path: Path) -> None:
     """The status is 143, as for any program that SIGTERM ended."""
     await agent.register(Service("any"))  # by then the node is in the catalog
@@ -256,6 +259,7 @@ async def test_each_watch_type_reports_changes(run: Run, agent: Agent, kind: str
     assert {"services": "services", "event": "deploy"}.get(kind, "k/1") == told
 
 
+@pytest.mark.long
 async def test_a_watcher_hands_each_change_to_a_program(run: Run, tmp_path: Path) -> None:
     """The program reads JSON from standard input. If it fails, the watch ends."""
     told = tmp_path / "told"

@@ -71,6 +71,7 @@ async def test_a_writer_notes_exactly_what_was_acknowledged(agent: Agent) -> Non
     assert last.modify_index == ledger.index
 
 
+@pytest.mark.long
 async def test_a_port_that_was_taken_meanwhile_is_replaced(
     supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,7 +14,10 @@ from typing import Any
 
 import pytest
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc"),
+]
 
 LIMIT_SECONDS = 420
 """The timeout of one run, which is generous enough for a busy machine."""
@@ -85,6 +88,7 @@ def summary_of(
     return summary_of
 
 
+@pytest.mark.long
 def test_a_cluster_recovers_from_every_kill(summary_of: Callable[..., dict[str, Any]]) -> None:
     """A new leader is elected, dead providers get no calls, and the old leader catches up."""
     summary = summary_of()
@@ -96,6 +100,7 @@ def test_a_cluster_recovers_from_every_kill(summary_of: Callable[..., dict[str, 
         assert summary[key] > 0, key
 
 
+@pytest.mark.long
 def test_two_data_centres_stand_in_for_each_other(
     summary_of: Callable[..., dict[str, Any]],
 ) -> None:
@@ -108,6 +113,7 @@ def test_two_data_centres_stand_in_for_each_other(
         assert summary[key] > 0, key
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("number", "datacenters"), [(signal.SIGINT, 1), (signal.SIGTERM, 1), (signal.SIGINT, 2)]
 )
@@ -140,6 +146,7 @@ def test_an_interrupted_demo_leaves_nothing(
     assert children_of(process.pid) == {}
 
 
+@pytest.mark.long
 def test_a_server_that_dies_early_ends_the_demo_and_leaves_nothing(
     environment: Mapping[str, str],
     tmp_path: Path,
@@ -164,6 +171,7 @@ def test_a_server_that_dies_early_ends_the_demo_and_leaves_nothing(
     assert children_of(process.pid) == {}
 
 
+@pytest.mark.long
 def test_a_directory_that_is_in_use_is_not_touched(tmp_path: Path) -> None:
     """`--keep` wants a directory of its own; the refusal is one line."""
     (tmp_path / "precious").write_text("x")
@@ -178,6 +186,7 @@ def test_a_directory_that_is_in_use_is_not_touched(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
 
 
+@pytest.mark.long
 def test_both_sides_of_a_partition_work_and_then_agree(environment: Mapping[str, str]) -> None:
     """`--partition` needs no server."""
     line = demo("--partition", "--json")

@@ -46,6 +46,7 @@ def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], s
     return module
 
 
+@pytest.mark.long
 async def test_a_child_runs_a_module_with_its_arguments(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
@@ -57,6 +58,7 @@ async def test_a_child_runs_a_module_with_its_arguments(
         assert [b"a b", b"__main__"] == [line async for line in child.lines()]
 
 
+@pytest.mark.long
 async def test_a_child_that_ends_by_itself_ends_the_watch(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
@@ -68,6 +70,7 @@ async def test_a_child_that_ends_by_itself_ends_the_watch(
         await supervisor.watch()
 
 
+@pytest.mark.long
 async def test_a_killed_child_does_not_end_the_watch(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
@@ -81,6 +84,7 @@ async def test_a_killed_child_does_not_end_the_watch(
     assert child.process.returncode == -signal.SIGKILL
 
 
+@pytest.mark.long
 async def test_closing_ends_every_child_and_removes_the_directory(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:
@@ -108,6 +112,7 @@ def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
         Supervisor.open(kept)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_a_child_dies_with_its_parent(module: Callable[[str], str]) -> None:
     """This holds even if the parent is killed and cannot clean up."""
@@ -136,6 +141,7 @@ subprocess.Popen(line).wait()
 """
 
 
+@pytest.mark.long
 def test_a_child_without_a_parent_exits_at_once(module: Callable[[str], str]) -> None:
     """The parent may exit before the child starts to watch it."""
     name = module("print('alive')")

@@ -303,6 +303,7 @@ async def test_a_response_comes_from_the_address_that_was_asked(agent, nursery, 
         assert ["127.0.0.1"] == texts(await ask((host, port), "n1.node.consul", "A", tcp=tcp))
 
 
+@pytest.mark.long
 async def test_without_servers_the_error_comes_at_once(agents, nursery, eventually, monkeypatch):
     """Resolvers repeat a query soon; so the server does not wait for its own limits."""
     monkeypatch.setattr(catalog.interfaces.dns.server, "LOCAL_SECONDS_MAX", 3600.0)

@@ -234,6 +234,7 @@ QUERIES = st.dictionaries(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     path=st.sampled_from(sorted(ROUTES.keys() - {"agent/monitor"})),  # which never ends

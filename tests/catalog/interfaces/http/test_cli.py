@@ -16,6 +16,8 @@ import trio
 
 from benchmarks.cluster import free_ports
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def ports():

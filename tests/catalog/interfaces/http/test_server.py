@@ -91,6 +91,7 @@ async def test_the_log_is_streamed(address, query):
             await trio.sleep(0.01)
 
 
+@pytest.mark.long
 async def test_a_connection_is_closed_after_its_idle_time(agent, nursery, monkeypatch):
     """The time starts after the last response: a blocking query is not idle."""
     monkeypatch.setattr(catalog.interfaces.http.connection, "IDLE_SECONDS", 0.3)

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM, PATIENCE_SECONDS, open_browser, open_servers
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(CHROMIUM is None, reason=NO_CHROMIUM)]
 expect.set_options(timeout=PATIENCE_SECONDS * 1000)
 
 ACL = '[acl]\nenabled = true\ndefault_policy = "deny"\ninitial_management = "root"\n'
