@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import signal
 import sys
 
 BENCHMARKS = {
@@ -21,6 +22,7 @@ BENCHMARKS = {
     "gossip": "agents on sockets: join, event, kill, leave, pause and rest, beside others",
     "gossip_services": "agents without servers: convergence and traffic of their instances",
     "registry": "the registry: discovery, waiting queries, size, cache, keys beside etcd",
+    "consul": "the registry beside Consul, through its HTTP API and DNS",
     "balancer": "the load balancer: its cost in httpx, and its latency beside round robin",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
@@ -30,15 +32,30 @@ BENCHMARKS = {
 
 def main() -> int:
     """Run the named benchmark."""
-    name = sys.argv[1] if len(sys.argv) > 1 else "compare"
+    name, *arguments = sys.argv[1:] or ["compare"]
+    if name in {"-h", "--help"}:
+        print(usage())
+        return 0
+    if name.startswith("-"):
+        name, arguments = "compare", sys.argv[1:]
     if name not in BENCHMARKS:
-        print("python -m benchmarks [NAME] [--quick] [--json] [--help]\n")
-        for each, what in BENCHMARKS.items():
-            print(f"  {each:<12}{what}")
-        return 0 if name in {"-h", "--help"} else 2
+        print(f"error: there is no benchmark {name!r}\n\n{usage()}", file=sys.stderr)
+        return 2
     sys.argv[0] = f"python -m benchmarks {name}"
-    importlib.import_module(f"benchmarks.{name}").main(sys.argv[2:])
-    return 0
+    status = 0
+    try:
+        importlib.import_module(f"benchmarks.{name}").main(arguments)
+    except* KeyboardInterrupt:
+        print("\ninterrupted: there are no results", file=sys.stderr)
+        status = 128 + signal.SIGINT
+    return status
+
+
+def usage() -> str:
+    """Return the command line, and the list of benchmarks."""
+    width = max(map(len, BENCHMARKS)) + 2
+    lines = [f"  {name:<{width}}{what}" for name, what in BENCHMARKS.items()]
+    return "\n".join(["python -m benchmarks [NAME] [--quick] [--json] [--help]\n", *lines])
 
 
 if __name__ == "__main__":

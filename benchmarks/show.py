@@ -9,6 +9,7 @@ import platform
 import statistics
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from attrs import define, field
 
 @define
 class Progress:
-    """A progress line, which is shown only on a terminal."""
+    """A progress bar on a terminal, and elsewhere a line for each step."""
 
     total: int
     done: int = 0
@@ -30,7 +31,9 @@ class Progress:
             full = width * self.done // max(1, self.total)
             bar = "█" * full + "░" * (width - full)
             self.stream.write(f"\r\x1b[K{bar} {self.done}/{self.total} {what}")
-            self.stream.flush()
+        else:
+            self.stream.write(f"{self.done + 1}/{self.total} {what}\n")
+        self.stream.flush()
         self.done += 1
 
     def close(self) -> None:
@@ -82,14 +85,10 @@ def spread(samples: Iterable[float]) -> str:
 
 def machine() -> str:
     """Describe this machine in one line."""
-    model = next(
-        (
-            line.partition(":")[2].strip()
-            for line in Path("/proc/cpuinfo").read_text().splitlines()
-            if line.startswith("model name")
-        ),
-        platform.machine(),
-    )
+    processors = Path("/proc/cpuinfo")
+    lines = processors.read_text().splitlines() if processors.exists() else []
+    models = (line.partition(":")[2].strip() for line in lines if line.startswith("model name"))
+    model = next(models, platform.machine())
     python = f"{platform.python_implementation()} {platform.python_version()}"
     return f"{os.cpu_count()} x {model}, {platform.system()} {platform.release()}, {python}"
 
@@ -103,8 +102,17 @@ def parser_for(doc: str | None, *, plot: bool = False) -> argparse.ArgumentParse
     parser.add_argument("--quick", action="store_true", help="a short smoke test")
     parser.add_argument("--json", action="store_true", help="one JSON object instead of a table")
     if plot:
-        parser.add_argument("--plot", type=Path, metavar="FILE", help="draw it (.svg or .png)")
+        parser.add_argument("--plot", type=plot_file, metavar="FILE", help="draw it (.svg or .png)")
     return parser
+
+
+def plot_file(text: str) -> Path:
+    """Check before the run that the plot can be drawn afterwards."""
+    if find_spec("matplotlib") is None:
+        raise argparse.ArgumentTypeError("plots need matplotlib: pip install matplotlib")
+    if not Path(text).parent.is_dir():
+        raise argparse.ArgumentTypeError(f"the folder of {text} does not exist")
+    return Path(text)
 
 
 def numbers(text: str) -> list[int]:

@@ -129,9 +129,14 @@ def draw(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
     groups: defaultdict[str, dict[str, float]] = defaultdict(dict)
     for row in rows:
         of = f"{row['callers']} callers, {row['size']} B"
-        if row["many"] == 1:
-            groups[of][row["program"]] = row["median"]
-    bars(path, groups, title="Acknowledged operations per second", axis="ops/s", logarithmic=True)
+        if row["many"] > 1:
+            of += f"\n{row['many']} in each call"
+        groups[of][row["program"]] = row["median"]
+    rates = [row["median"] for row in rows]
+    is_wide = max(rates) > 20 * min(rates)
+    bars(
+        path, groups, title="Acknowledged operations per second", axis="ops/s", logarithmic=is_wide
+    )
 
 
 if __name__ == "__main__":

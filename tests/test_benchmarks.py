@@ -13,6 +13,7 @@ import pytest
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import Program
+from benchmarks.consul.cluster import LOAD
 from benchmarks.show import bars
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -26,6 +27,8 @@ def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
     if name == "page" and CHROMIUM is None:
         pytest.skip(NO_CHROMIUM)
+    if name == "consul" and not LOAD.exists():
+        pytest.skip("its load generator needs Go: run benchmarks/peers/build consul-load")
     line = [sys.executable, "-W", "error", "-m", "benchmarks", name, "--quick"]
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=900, check=False)
 
@@ -50,7 +53,8 @@ def test_a_benchmark_of_another_name_is_refused_with_the_list():
     done = subprocess.run(line, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
 
     assert done.returncode == 2
-    assert all(name in done.stdout for name in BENCHMARKS)
+    assert "there is no benchmark 'everything'" in done.stderr
+    assert all(f"  {name}  " in done.stderr for name in BENCHMARKS)
 
 
 @pytest.mark.long
