@@ -29,6 +29,7 @@ from catalog.interfaces.http.unix_socket import open_unix_listener
 from quorumkit.addresses import Address, format_address
 from quorumkit.certificates import Certificates
 from quorumkit.listeners import open_tcp_listeners, plain_host
+from quorumkit.system import direct_socket
 
 log = logging.getLogger("catalog")
 
@@ -73,7 +74,7 @@ class HttpServer:
         self._clients[client] += 1
         self._connections += 1
         try:
-            direct = DirectStream(stream)
+            direct = DirectStream(stream) if direct_socket(stream) else stream
             scope = {
                 "scheme": "http" if tls is None else "https",
                 "client": None if client == LOCAL else peer[:2],
