@@ -6,7 +6,7 @@ import pytest
 
 from catalog.config.open_ports import agent_warnings
 from catalog.interfaces.cli.config_file import parse_settings
-from catalog.interfaces.cli.interfaces import Interfaces
+from catalog.interfaces.cli.interfaces import interface_warnings
 
 TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
 KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'
@@ -38,9 +38,8 @@ DNS = 'dns = "10.0.0.1:53"\n'
 def test_each_open_port_has_a_warning_with_its_remedy(text, remedies):
     """Ports on loopback, and those that require a certificate or a token, have none."""
     file = parse_settings('name = "a"\n' + text)
-    interfaces = Interfaces(file.http, file.dns, file.dns_settings, file.http_settings, file.https)
 
-    warnings = [*agent_warnings(file.config), *interfaces.warnings(file.config)]
+    warnings = [*agent_warnings(file.config), *interface_warnings(file)]
 
     for remedy, warning in zip(remedies, warnings, strict=True):
         assert remedy in warning

@@ -9,15 +9,13 @@ from importlib import import_module
 from importlib.util import find_spec
 
 import trio
-from attrs import field, frozen
 
 import catalog
 from catalog.config.access import AccessConfig
 from catalog.config.open_ports import if_reachable
 from catalog.errors import StartError
+from catalog.interfaces.cli.config_file import Settings
 from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
-from catalog.interfaces.dns.settings import DnsSettings
-from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.addresses import format_address
 from quorumkit.certificates import Certificates
 
@@ -27,67 +25,55 @@ HTTP_MODULES = ("starlette", "httptools", "msgspec")
 """The modules of the extra `http`."""
 
 
-@frozen
-class Interfaces:
-    """The addresses and settings of the interfaces; an address of `None` disables one."""
+def import_interfaces(settings: Settings) -> None:
+    """Import the enabled interfaces before the agent starts, because importing blocks.
 
-    http: str | None = None
-    dns: str | None = None
-    dns_settings: DnsSettings = field(factory=DnsSettings)
-    http_settings: HttpSettings = field(factory=HttpSettings)
-    https: str | None = None
-    ui: bool = False
+    Raises:
+        Failure: a required extra is not installed.
 
-    def check(self) -> None:
-        """Import the enabled interfaces before the agent starts, because importing blocks.
+    """
+    try:
+        if settings.http or settings.https:
+            import_module("catalog.interfaces.http.server")
+            import_module("catalog.interfaces.http.app")
+        if settings.dns:
+            import_module("catalog.interfaces.dns.server")
+    except ModuleNotFoundError as error:
+        extra = "http" if error.name in HTTP_MODULES else "dns"
+        raise Failure(
+            f"--{extra} needs {error.name}, which is not installed: "
+            f"pip install 'quorumkit[{extra}]'",
+            NO_START,
+        ) from None
 
-        Raises:
-            Failure: a required extra is not installed.
 
-        """
-        try:
-            if self.http or self.https:
-                import_module("catalog.interfaces.http.server")
-                import_module("catalog.interfaces.http.app")
-            if self.dns:
-                import_module("catalog.interfaces.dns.server")
-        except ModuleNotFoundError as error:
-            extra = "http" if error.name in HTTP_MODULES else "dns"
-            raise Failure(
-                f"--{extra} needs {error.name}, which is not installed: "
-                f"pip install 'quorumkit[{extra}]'",
-                NO_START,
-            ) from None
+def interface_warnings(settings: Settings) -> Iterator[str]:
+    """Yield a warning for each port that other machines can use without authentication."""
+    acl = settings.config.acl
+    yield from _http_warnings(acl, settings.http, tls=False)
+    if settings.http_settings.tls_client_ca is None:
+        yield from _http_warnings(acl, settings.https, tls=True)
+    yield from _dns_warnings(acl, settings.dns, recursive=bool(settings.dns_settings.recursors))
 
-    def warnings(self, config: catalog.AgentConfig) -> Iterator[str]:
-        """Yield a warning for each port that other machines can use without authentication."""
-        yield from _http_warnings(config.acl, self.http, tls=False)
-        if self.http_settings.tls_client_ca is None:
-            yield from _http_warnings(config.acl, self.https, tls=True)
-        yield from _dns_warnings(config.acl, self.dns, recursive=bool(self.dns_settings.recursors))
 
-    async def start(
-        self, agent: catalog.Agent, config: catalog.AgentConfig, nursery: trio.Nursery
-    ) -> None:
-        """Start the enabled interfaces; return when they listen.
+async def start_interfaces(agent: catalog.Agent, settings: Settings, nursery: trio.Nursery) -> None:
+    """Start the enabled interfaces; return when they listen.
 
-        Raises:
-            Failure: an address is in use, or is not one of this machine.
+    Raises:
+        Failure: an address is in use, or is not one of this machine.
 
-        """
-        for warning in self.warnings(config):
-            log.warning("%s", warning)
-        binds = [one for one in (self.http, self.https and f"https://{self.https}") if one]
-        try:
-            dns = None
-            if self.dns:
-                dns = await _start_dns(
-                    agent, self.dns, self.dns_settings, config.datacenter, nursery
-                )
-            if binds:
-                await _start_http(agent, binds, self, config, dns, nursery=nursery)
-        except StartError as error:
-            raise Failure(sentence(error), NO_START) from None
+    """
+    for warning in interface_warnings(settings):
+        log.warning("%s", warning)
+    binds = [one for one in (settings.http, settings.https and f"https://{settings.https}") if one]
+    try:
+        dns = None
+        if settings.dns:
+            dns = await _start_dns(agent, settings.dns, settings, nursery)
+        if binds:
+            await _start_http(agent, binds, settings, dns, nursery)
+    except StartError as error:
+        raise Failure(sentence(error), NO_START) from None
 
 
 def has_http() -> bool:
@@ -98,46 +84,42 @@ def has_http() -> bool:
 async def _start_http(
     agent: catalog.Agent,
     binds: list[str],
-    interfaces: Interfaces,
-    config: catalog.AgentConfig,
+    settings: Settings,
     dns_address: tuple[str, int] | None,
-    *,
     nursery: trio.Nursery,
 ) -> None:
     from catalog.interfaces.http.app import build_app  # noqa: PLC0415 - an extra
     from catalog.interfaces.http.endpoint import Site  # noqa: PLC0415 - as above
     from catalog.interfaces.http.server import serve_http  # noqa: PLC0415 - as above
 
+    config, http = settings.config, settings.http_settings
     site = Site(
         agent,
         agent.name,
         config.datacenter,
         config.acl.default_policy,
-        ui=interfaces.ui,
-        dns_domain=interfaces.dns_settings.domain,
+        ui=settings.ui,
+        dns_domain=settings.dns_settings.domain,
         dns_address=dns_address,
     )
-    serve = partial(serve_http, settings=interfaces.http_settings)
+    serve = partial(serve_http, settings=http)
     address = await nursery.start(serve, build_app(site), *binds)
-    settings = interfaces.http_settings
-    if interfaces.https and settings.tls_cert and settings.tls_key:
-        files = settings.tls_cert, settings.tls_key, settings.tls_client_ca
+    if settings.https and http.tls_cert and http.tls_key:
+        files = http.tls_cert, http.tls_key, http.tls_client_ca
         agent.node.certificates.watch("HTTPS", Certificates(*files))
     if site.ui and address[1]:
-        scheme = "http" if interfaces.http else "https"
+        scheme = "http" if settings.http else "https"
         log.info("the web page is at %s://%s/ui/", scheme, format_address(address))
 
 
 async def _start_dns(
-    agent: catalog.Agent,
-    bind: str,
-    settings: DnsSettings,
-    datacenter: str,
-    nursery: trio.Nursery,
+    agent: catalog.Agent, bind: str, settings: Settings, nursery: trio.Nursery
 ) -> tuple[str, int]:
     from catalog.interfaces.dns.server import serve_dns  # noqa: PLC0415 - an extra
 
-    serve = partial(serve_dns, datacenter=datacenter, settings=settings)
+    serve = partial(
+        serve_dns, datacenter=settings.config.datacenter, settings=settings.dns_settings
+    )
     address: tuple[str, int] = await nursery.start(serve, agent.for_dns, bind)
     return address
 

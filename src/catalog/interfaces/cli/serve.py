@@ -25,7 +25,7 @@ from catalog.interfaces.cli.exit_status import (
     Failure,
     sentence,
 )
-from catalog.interfaces.cli.interfaces import Interfaces, has_http
+from catalog.interfaces.cli.interfaces import has_http, import_interfaces, start_interfaces
 from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming, tune_collector
 from catalog.interfaces.cli.parameters import (
@@ -130,19 +130,11 @@ def agent(*, config: Path | None = None, flags: Flags = NO_FLAGS) -> int:
     settings = configure(flags, config)
     start_logging(settings.log_level, as_json=settings.log_json)
     log.info("%s starts %s", version_line(), _summary(settings.config))
-    interfaces = Interfaces(
-        settings.http,
-        settings.dns,
-        settings.dns_settings,
-        settings.http_settings,
-        settings.https,
-        settings.ui,
-    )
-    interfaces.check()
+    import_interfaces(settings)
     if flags.dev and not settings.ui:
         log.info("for the web page, add --http HOST:PORT (extra: http)")
     tune_collector()
-    run = Run(settings, config, interfaces)
+    run = Run(settings, config)
     try:
         trio.run(run.serve)
     except Exception as problem:
@@ -179,7 +171,6 @@ class Run:
     settings: Settings
     path: Path | None
     """The path of the configuration file, if there is one."""
-    interfaces: Interfaces
     _configured: Configured | None = None
     """`None` until the agent has started."""
     _stop: trio.Event = field(factory=trio.Event)
@@ -206,7 +197,7 @@ class Run:
         what = "leaves the cluster" if config.leaves else "stops it"
         log.info("%s listens on %s; SIGTERM or Ctrl-C %s", agent.name, agent.address, what)
         async with trio.open_nursery() as nursery:
-            await self.interfaces.start(agent, config, nursery)
+            await start_interfaces(agent, self.settings, nursery)
             nursery.start_soon(self._configured.run)
             nursery.start_soon(keep_trimming)
             nursery.start_soon(self._wait_left, agent)
