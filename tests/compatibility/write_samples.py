@@ -57,12 +57,13 @@ def open_shop(folder: Path) -> AbstractAsyncContextManager[quorum.Replica[Shop]]
 
 def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:
     """Return the settings of the registry's only server, `s1`, or of a client agent."""
+    if name == "s1":
+        more |= {"server": True, "bootstrap_expect": 1}
     return catalog.AgentConfig(
         name,
         bind="127.0.0.1:0",
         data_dir=folder / f"catalog-{name}",
         encrypt=base64.b64encode(FIRST_KEY).decode(),
-        **({"server": True, "bootstrap_expect": 1} if name == "s1" else {}),
         **more,
     )
 
