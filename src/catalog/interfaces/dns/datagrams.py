@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import socket
 import struct
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import trio
-from attrs import frozen
 
 from quorumkit.addresses import Address
 from quorumkit.listeners import ANY_IPV6
@@ -28,8 +27,7 @@ INFO_BYTES_MAX: Final = 64
 LINK_LOCAL: Final = b"\xfe\x80"
 
 
-@frozen
-class Query:
+class Query(NamedTuple):
     """A received datagram, and the addresses for its response."""
 
     data: bytes
@@ -40,9 +38,9 @@ class Query:
 
 
 class DatagramSocket:
-    """A bound UDP socket."""
+    """A bound UDP socket. Only `wait` blocks, so one step of a task can serve many datagrams."""
 
-    def __init__(self, bound: trio.socket.SocketType, *, anywhere: bool) -> None:
+    def __init__(self, bound: socket.socket, *, anywhere: bool) -> None:
         self._socket = bound
         self._anywhere = anywhere
         """True if it listens on all addresses of the machine."""
@@ -52,14 +50,18 @@ class DatagramSocket:
         """Bind a socket; raise `OSError` if that is not possible."""
         host, port = address
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        bound = trio.socket.socket(family, socket.SOCK_DGRAM)
+        bound = socket.socket(family, socket.SOCK_DGRAM)
         anywhere = host in (ANY_IPV4, ANY_IPV6)
         try:
             if anywhere and family == socket.AF_INET6:
                 bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
             elif anywhere:
                 bound.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
-            await bound.bind((host, port))
+            bound.setblocking(False)
+            found = await trio.socket.getaddrinfo(
+                host or None, port, family, socket.SOCK_DGRAM, flags=socket.AI_PASSIVE
+            )
+            bound.bind(found[0][4])
         except BaseException:
             bound.close()
             raise
@@ -75,20 +77,24 @@ class DatagramSocket:
         """Close the socket."""
         self._socket.close()
 
-    async def receive(self, size_max: int) -> Query:
-        """Return the next datagram."""
+    async def wait(self) -> None:
+        """Wait until there is a datagram; other tasks get their turn in any case."""
+        await trio.lowlevel.wait_readable(self._socket)
+
+    def receive(self, size_max: int) -> Query:
+        """Return the next datagram; raise `BlockingIOError` if there is none."""
         if not self._anywhere:
-            data, sender = await self._socket.recvfrom(size_max)
+            data, sender = self._socket.recvfrom(size_max)
             return Query(data, sender, [])
-        data, info, _, sender = await self._socket.recvmsg(size_max, INFO_BYTES_MAX)
+        data, info, _, sender = self._socket.recvmsg(size_max, INFO_BYTES_MAX)
         return Query(data, sender, [_return_info(*one) for one in info])
 
-    async def respond(self, query: Query, data: bytes) -> None:
-        """Send a response to a query."""
+    def respond(self, query: Query, data: bytes) -> None:
+        """Send a response to a query; raise `BlockingIOError` if the system has no room for it."""
         if query.local:
-            await self._socket.sendmsg([data], query.local, 0, query.sender)
+            self._socket.sendmsg([data], query.local, 0, query.sender)
         else:
-            await self._socket.sendto(data, query.sender)
+            self._socket.sendto(data, query.sender)
 
 
 def _return_info(level: int, kind: int, data: bytes) -> tuple[int, int, bytes]:

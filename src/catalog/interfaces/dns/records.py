@@ -10,11 +10,12 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 from random import Random
-from typing import Final
+from typing import Final, TypeAlias
 
 from attrs import field, frozen
 
-HEADER: Final = struct.Struct("!HHHHHH")
+HEADER: Final = struct.Struct("!HHHHH")
+"""The header after the ID: flags, and the numbers of questions and of records in each section."""
 FIXED: Final = struct.Struct("!HHIH")
 """Type, class, TTL and the length of the data."""
 INTERNET: Final = 1
@@ -26,6 +27,11 @@ POINTER_MAX: Final = 0x3FFF
 TARGETS: Final = {2: 0, 5: 0, 12: 0, 33: 6}
 """Position of the target's name in the data of NS, CNAME, PTR and SRV records."""
 TRUNCATED: Final = 0x0200
+PIECE_BYTES: Final = 250
+"""The memory that a `Piece` needs in addition to its content."""
+
+Piece: TypeAlias = tuple[bytes, bytes, bytes]
+"""An encoded record: its owner, all the rest, and the name at the end of that, if it has one."""
 
 
 @frozen
@@ -47,7 +53,6 @@ class Record:
 class Message:
     """A response, before it is cut to the size of a datagram."""
 
-    id: int
     flags: int
     question: bytes
     """The question section; empty if it could not be read."""
@@ -58,38 +63,65 @@ class Message:
     """The OPT record of EDNS; empty if the client does not use EDNS."""
 
 
-def to_wire(
+@frozen
+class Encoded:
+    """A response that lacks only the ID of a query and the order of its answers."""
+
+    head: bytes
+    """The header without the ID, and the question."""
+    answer: tuple[Piece, ...] = ()
+    others: tuple[Piece, ...] = ()
+    """The authority section and the additional section."""
+    options: bytes = b""
+    shuffle: Random | None = None
+    """Chooses a new order of the answers each time; `None`: it is fixed."""
+
+    @property
+    def size(self) -> int:
+        """The memory that it needs, roughly, in bytes."""
+        pieces = (*self.answer, *self.others)
+        return len(self.head) + sum(PIECE_BYTES + sum(map(len, one)) for one in pieces)
+
+    def to_wire(self, id: bytes) -> bytes:
+        """Return the message for a query, whose first two bytes are `id`."""
+        pieces = list(self.answer)
+        if self.shuffle is not None:
+            self.shuffle.shuffle(pieces)
+        pieces += self.others
+        body = bytearray(id + self.head)
+        pointers = {b"": (POINTER | QUESTION_OFFSET).to_bytes(2)}
+        for owner, rest, target in pieces:
+            body += pointers.get(owner, owner)
+            body += rest
+            if target not in pointers and (at := len(body) - len(target)) <= POINTER_MAX:
+                pointers[target] = (POINTER | at).to_bytes(2)
+        return bytes(body + self.options)
+
+
+def encode(
     message: Message, *, size_max: int, truncate: bool = True, shuffle: Random | None = None
-) -> bytes:
+) -> Encoded:
     """Return a message with as many answers as fit, each with all of its address records.
 
     Args:
         message: the response.
         size_max: the size in bytes.
         truncate: set the flag TC if answers were left out, so that the client asks again by TCP.
-        shuffle: change the order of those that fit; `None`: keep it.
+        shuffle: changes the order of those that fit; `None`: keep it.
 
     """
     start = QUESTION_OFFSET + len(message.question)
     answer, additional, complete = _fitting(message, start, size_max - len(message.options))
-    if shuffle is not None:
-        shuffle.shuffle(answer)
-    names: dict[bytes, int] = {b"": QUESTION_OFFSET}
-    body = bytearray(QUESTION_OFFSET) + message.question
-    for record in (*answer, *message.authority, *additional):
-        _write(body, record, names)
-    body += message.options
-    HEADER.pack_into(
-        body,
-        0,
-        message.id,
+    header = HEADER.pack(
         message.flags | (0 if complete or not truncate else TRUNCATED),
         bool(message.question),
         len(answer),
         len(message.authority),
         len(additional) + bool(message.options),
     )
-    return bytes(body)
+    others = tuple(map(_piece, (*message.authority, *additional)))
+    head = header + message.question
+    return Encoded(head, tuple(map(_piece, answer)), others, message.options, shuffle)
 
 
 def _fitting(message: Message, at: int, end: int) -> tuple[list[Record], list[Record], bool]:
@@ -119,12 +151,7 @@ def _size(record: Record, *, pointer: bool = False) -> int:
     return name + FIXED.size + len(record.data)
 
 
-def _write(body: bytearray, record: Record, names: dict[bytes, int]) -> None:
-    """Append a record; a name that the message has already is replaced by a pointer."""
-    known = names.get(record.owner)
-    body += record.owner if known is None else (POINTER | known).to_bytes(2)
-    body += FIXED.pack(record.kind, INTERNET, record.ttl, len(record.data))
+def _piece(record: Record) -> Piece:
+    fixed = FIXED.pack(record.kind, INTERNET, record.ttl, len(record.data))
     offset = TARGETS.get(record.kind)
-    if offset is not None and len(body) + offset <= POINTER_MAX:
-        names.setdefault(record.data[offset:], len(body) + offset)
-    body += record.data
+    return record.owner, fixed + record.data, b"" if offset is None else record.data[offset:]

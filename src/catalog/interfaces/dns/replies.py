@@ -113,7 +113,6 @@ def response(
         extended = (code >> 4) << 24 | (query.ednsflags & dns.flags.DO)
         options = b"\0" + struct.pack("!HHIH", OPT, UDP_BYTES_MAX, extended, 0)
     return Message(
-        query.id,
         flags,
         name + struct.pack("!HH", question.rdtype, question.rdclass),
         answer,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import aclosing, suppress
+from functools import cached_property
 from hashlib import blake2b
 from math import inf
 from random import Random
@@ -67,8 +68,32 @@ class Found:
 
     records: Sequence[Record] = ()
     """The preferred ones first: a datagram may not hold all of them."""
-    any_order: bool = False
-    """True if the records may be shuffled, which spreads clients that use the first one."""
+    ranks: Sequence[int] = ()
+    """A stable pseudo-random number for each record, if none is preferred. Then they are shuffled,
+    which spreads clients that use the first one."""
+
+    @cached_property
+    def digest(self) -> bytes:
+        """A hash of the content, by which a response that was made of it is found again."""
+        content = [
+            (one.owner, int(one.kind), one.ttl, one.data)
+            for record in self.records
+            for one in (record, *record.addresses)
+        ]
+        return blake2b(repr((content, bool(self.ranks))).encode(), digest_size=16).digest()
+
+    def selection(self, client: str) -> Sequence[Record]:
+        """Return the records in an order that only depends on the client.
+
+        A datagram holds the first few records of a large service. Clients such as HAProxy poll, and
+        treat a server that is missing from one response as failed. So each client gets the same
+        selection every time, and different clients different ones.
+        """
+        if not self.ranks:
+            return self.records
+        own = _number(client.encode())
+        ordered = sorted(zip(self.ranks, self.records, strict=True), key=lambda one: one[0] ^ own)
+        return [record for _, record in ordered]
 
 
 @frozen
@@ -78,19 +103,7 @@ class Prepared:
     instances: tuple[Instance, ...]
     fit: bool
     """True if any instance is usable."""
-    records: tuple[tuple[int, Record], ...]
-    """The records, each with a stable pseudo-random number."""
-
-    def selection(self, client: str) -> Found:
-        """Return the records in an order that only depends on the client.
-
-        A datagram holds the first few records of a large service. Clients such as HAProxy poll, and
-        treat a server that is missing from one response as failed. So each client gets the same
-        selection every time, and different clients different ones.
-        """
-        own = _number(client.encode())
-        ordered = sorted(self.records, key=lambda one: one[0] ^ own)
-        return Found([record for _, record in ordered], any_order=True)
+    found: Found
 
 
 class Spellings:
@@ -243,7 +256,7 @@ class Resolver:
                 view = await self._nodes.find(name, self._node)
                 return None if view is None else Found(zone.node(kind, _of_node(view)))
             case ServiceName(name, tag):
-                return await self._service(name, tag, kind, client)
+                return await self._service(name, tag, kind)
             case QueryName(name):
                 return await self._query(name, kind, client)
             case ReverseName(address):
@@ -277,9 +290,7 @@ class Resolver:
         answer = answer_of(await self._catalog.ask(request))
         return answer if answer.instances else None
 
-    async def _service(
-        self, name: str, tag: str | None, kind: RdataType, client: str
-    ) -> Found | None:
+    async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
         spelling = name if self._is_remote else await self._gossip_services.known(name)
         answer = await self._services.find(spelling, self._instances)
         if answer is None:
@@ -293,7 +304,7 @@ class Resolver:
         )
         if answer.partial and not prepared.fit:
             raise Unavailable("none of the known instances is usable, and there may be others")
-        return prepared.selection(client) if prepared.fit else None
+        return prepared.found if prepared.fit else None
 
     def _prepare(
         self,
@@ -310,8 +321,8 @@ class Resolver:
             # Without priority and weight: an instance that starts to warn keeps its place.
             start = 4 if kind is RdataType.SRV else 0
             records = zone.service(kind, ends, ttl=ttl)
-            numbered = tuple((_number(one.data[start:]), one) for one in records)
-            prepared = Prepared(instances, bool(ends), numbered)
+            ranks = [_number(one.data[start:]) for one in records]
+            prepared = Prepared(instances, bool(ends), Found(records, ranks))
         if len(self._prepared) >= PREPARED_MAX:
             del self._prepared[next(iter(self._prepared))]
         self._prepared[asked, form] = prepared
@@ -334,9 +345,7 @@ class Resolver:
         ttl = self._settings.service_ttl if own_ttl is None else int(own_ttl)
         zone = evolve(self._zone, datacenter=result.datacenter or self._zone.datacenter)
         prepared = self._prepare(QueryName(spelling), instances, (zone, kind, ttl))
-        if result.near:
-            return Found([record for _, record in prepared.records])
-        return prepared.selection(client)
+        return Found(prepared.found.records) if result.near else prepared.found
 
     def _is_fit(self, instance: Instance) -> bool:
         if self._settings.only_passing:

@@ -1,4 +1,8 @@
-"""The DNS server on UDP and TCP: a task for each query, and a named limit for everything.
+"""The DNS server on UDP and TCP, with a named limit for everything.
+
+The caches only save parsing and encoding. Each response comes from a read of the catalog that began
+after its query had arrived, so permissions, read modes and errors are the same as without them.
+Equal datagrams of one client that wait together share that read.
 
 Under overload the server drops UDP queries, which clients retry, and closes new TCP connections.
 Names of other domains are passed to the recursors, if there are any.
@@ -17,7 +21,7 @@ import dns.flags
 import dns.message
 import dns.name
 import trio
-from attrs import evolve
+from attrs import evolve, frozen
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
@@ -26,8 +30,10 @@ from catalog.cluster.requests import Members, Role
 from catalog.config.addresses import parse_address
 from catalog.errors import CatalogError, NoServers, StartError
 from catalog.features.services.queries import GossipServices
+from catalog.interfaces.dns.cache import Cache
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
 from catalog.interfaces.dns.names import (
+    Apex,
     ForeignName,
     Meaning,
     QueryName,
@@ -35,7 +41,7 @@ from catalog.interfaces.dns.names import (
     ServiceName,
     parse_name,
 )
-from catalog.interfaces.dns.records import Message, Record, to_wire
+from catalog.interfaces.dns.records import Encoded, Message, Record, encode
 from catalog.interfaces.dns.replies import (
     TCP_BYTES_MAX,
     UDP_BYTES_MAX,
@@ -57,6 +63,14 @@ log = logging.getLogger("catalog")
 
 QUERIES_MAX: Final = 256
 """Queries by UDP at a time; another datagram is dropped."""
+DATAGRAMS_MAX: Final = 64
+"""Datagrams that are received in one step; then Raft and gossip get their turn."""
+CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
+"""Memory for parsed questions, and as much again for encoded responses."""
+ENTRY_BYTES: Final = 2048
+"""The memory of an entry in these caches, in addition to that which depends on its size."""
+PARSED_FACTOR: Final = 64
+"""The memory of a parsed query for each of its bytes, if it consists of tiny labels or options."""
 CONNECTIONS_MAX: Final = 128
 """Connections by TCP at a time; another one is closed."""
 IDLE_SECONDS: Final = 10.0
@@ -74,6 +88,20 @@ ALIASES_MAX: Final = 3
 """The longest chain of CNAME records that is followed, as in Consul."""
 PORT_ATTEMPTS_MAX: Final = 32
 """Attempts to find a port that is free for UDP and TCP."""
+
+
+@frozen
+class Question:
+    """A query, and what it asks for."""
+
+    query: dns.message.Message
+    asked: Meaning
+    datacenter: str
+    """The data centre in the name; empty: the agent's own."""
+    kind: RdataType
+    zone: Zone
+    refusal: Rcode | None
+    """See `refusal_of`."""
 
 
 class DnsServer:
@@ -96,6 +124,12 @@ class DnsServer:
         self._domains = tuple(_labels(domain, lower=True) for domain in self._zones)
         self._settings = settings
         self._random = random
+        self._questions: Cache[bytes, Question] = Cache(CACHE_BYTES_MAX)
+        """By the message without its ID."""
+        self._responses: Cache[tuple[bytes, str, int | None, bytes], Encoded] = Cache(
+            CACHE_BYTES_MAX
+        )
+        """By the arguments of `_answer`, and the digest of the records."""
         self._queries = 0
         self._connections = 0
 
@@ -110,58 +144,81 @@ class DnsServer:
             client: the address of the client.
 
         """
-        try:
-            query = read_query(data)
-        except Rejected as rejected:
-            return rejected.response
-        if query is None:
-            return None
+        encoded = await self._answer(data[2:], client, size_max)
+        return None if encoded is None else encoded.to_wire(data[:2])
+
+    async def _answer(self, body: bytes, client: str, size_max: int | None) -> Encoded | None:
+        """Return the response to a message without its ID; see `respond`."""
+        question = self._questions.get(body)
+        if question is None:
+            try:
+                query = read_query(bytes(2) + body)
+            except Rejected as rejected:
+                return Encoded(rejected.response[2:])
+            if query is None:
+                return None
+            question = self._question(query)
+            self._questions.add(body, question, size=ENTRY_BYTES + PARSED_FACTOR * len(body))
         CALLER_ADDRESS.set(client)
-        message, any_order = await self._response(query, client)
-        return to_wire(
-            message,
-            size_max=size_max_of(query) if size_max is None else size_max,
+        found = await self._look_up(question, client)
+        key = (body, client, size_max, found.digest if isinstance(found, Found) else b"")
+        if (encoded := self._responses.get(key)) is not None:
+            return encoded
+        plain = found if isinstance(found, Found) and _is_plain(question, found) else None
+        encoded = encode(
+            await self._response(question, found, client),
+            size_max=size_max_of(question.query) if size_max is None else size_max,
             truncate=self._settings.truncate,
-            shuffle=self._random if any_order else None,
+            shuffle=self._random if plain and plain.ranks else None,
         )
+        if plain:
+            self._responses.add(key, encoded, size=ENTRY_BYTES + len(body) + encoded.size)
+        return encoded
 
-    async def _response(
-        self, query: dns.message.Message, client: str, *, aliases: int = 0
-    ) -> tuple[Message, bool]:
-        """Return the response to a query, and whether its answers may be in any order.
-
-        `aliases` is the number of aliases that led to this query.
-        """
-        recursion = bool(self._settings.recursors)
-        code = refusal_of(query)
-        if code is not None:
-            return response(query, code=code, recursion=recursion), False
+    def _question(self, query: dns.message.Message) -> Question:
         name, kind = query.question[0].name, RdataType(query.question[0].rdtype)
         asked, datacenter = parse_name(_labels(name), domains=self._domains)
-        if isinstance(asked, ForeignName):
-            return await self._forward(query), False
         domain = next((one for one in self._zones if name.is_subdomain(one)), None)
         zone = self._zones[domain or next(iter(self._zones))]
-        start = zone.start(serial=int(time.time()))
+        return Question(query, asked, datacenter, kind, zone, refusal_of(query))
+
+    async def _look_up(self, question: Question, client: str) -> Found | Rcode | None:
+        """Return the records of a name, or the code of an error; `None`: the catalog has none."""
+        if question.refusal is not None or isinstance(question.asked, ForeignName):
+            return question.refusal
         try:
-            found = await self._find(zone, asked, datacenter, kind, client)
+            return await self._find(question, client)
         except (CatalogError, trio.TooSlowError) as error:
+            name = question.query.question[0].name
             log.info("dns: no response for %s: %s", name, str(error) or "the servers are too slow")
-            return response(query, code=Rcode.SERVFAIL, recursion=recursion), False
+            return Rcode.SERVFAIL
         except (ValueError, TypeError):
-            found = None  # the registry cannot have such a name
-        if found is None and isinstance(asked, ReverseName) and recursion:
-            return await self._forward(query), False
+            return None  # the registry cannot have such a name
+
+    async def _response(
+        self, question: Question, found: Found | Rcode | None, client: str, *, aliases: int = 0
+    ) -> Message:
+        """Return the response for a result of `_look_up`; `aliases` led to this question."""
+        query, asked, kind = question.query, question.asked, question.kind
+        recursion = bool(self._settings.recursors)
+        if isinstance(found, Rcode):
+            return response(query, code=found, recursion=recursion)
+        if isinstance(asked, ForeignName) or (
+            found is None and isinstance(asked, ReverseName) and recursion
+        ):
+            return await self._forward(query)
+        name, start = query.question[0].name, question.zone.start(serial=int(time.time()))
         own = name.canonicalize().to_wire()
         assert own is not None, "without a file the name is returned"
-        records = [] if found is None else [one for one in found.records if not _is_loop(one, own)]
-        if name == domain and kind in (RdataType.SOA, RdataType.ANY):
+        selection = () if found is None else found.selection(client)
+        records = [one for one in selection if not _is_loop(one, own)]
+        if isinstance(asked, Apex) and kind in (RdataType.SOA, RdataType.ANY):
             records.insert(0, evolve(start, owner=b""))
         alias = records[0] if records and records[0].kind == RdataType.CNAME else None
         if alias is not None and kind in (RdataType.A, RdataType.AAAA) and aliases < ALIASES_MAX:
             resolved = await self._resolved(alias, kind, client, aliases + 1)
             records += [one for one in resolved if one.owner.lower() != own]
-        message = response(
+        return response(
             query,
             records,
             code=Rcode.NXDOMAIN if found is None else Rcode.NOERROR,
@@ -169,12 +226,10 @@ class DnsServer:
             authoritative=True,
             recursion=recursion,
         )
-        return message, found is not None and found.any_order and alias is None
 
-    async def _find(
-        self, zone: Zone, asked: Meaning, datacenter: str, kind: RdataType, client: str
-    ) -> Found | None:
+    async def _find(self, question: Question, client: str) -> Found | None:
         """Find records, and give up as soon as no server can answer."""
+        asked, datacenter = question.asked, question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
         patient = remote or isinstance(asked, QueryName)
         found: Found | None = None
@@ -193,9 +248,9 @@ class DnsServer:
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(check_servers)
-                    resolver = await self._resolvers[zone.domain].at(datacenter)
+                    resolver = await self._resolvers[question.zone.domain].at(datacenter)
                     if resolver is not None:
-                        found = await resolver.find(asked, kind, client=client)
+                        found = await resolver.find(asked, question.kind, client=client)
                     nursery.cancel_scope.cancel()
             except ExceptionGroup as group:
                 raise first_error(group) from None
@@ -206,9 +261,9 @@ class DnsServer:
     ) -> list[Record]:
         """Return the records of an alias' target: most clients do not look it up themselves."""
         target, _ = dns.name.from_wire(alias.data, 0)
-        message, _ = await self._response(
-            dns.message.make_query(target, kind), client, aliases=aliases
-        )
+        question = self._question(dns.message.make_query(target, kind))
+        found = await self._look_up(question, client)
+        message = await self._response(question, found, client, aliases=aliases)
         return [evolve(one, owner=one.owner or alias.data) for one in message.answer]
 
     async def _forward(self, query: dns.message.Message) -> Message:
@@ -246,26 +301,43 @@ class DnsServer:
         """Respond to datagrams, until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                try:
-                    query = await datagrams.receive(QUERY_BYTES_MAX)
-                except OSError as error:  # an ICMP message for an earlier response
-                    log.debug("dns: %s", error)
-                    continue
-                if self._queries < QUERIES_MAX:
-                    self._queries += 1
-                    nursery.start_soon(self._respond_datagram, datagrams, query)
+                await datagrams.wait()
+                for (body, host), queries in self._receive(datagrams).items():
+                    nursery.start_soon(self._respond_datagrams, datagrams, body, host, queries)
+                    await trio.lowlevel.checkpoint()  # one new lookup for each turn of the others
 
-    async def _respond_datagram(self, datagrams: DatagramSocket, query: Query) -> None:
+    def _receive(self, datagrams: DatagramSocket) -> dict[tuple[bytes, str], list[Query]]:
+        """Return waiting datagrams, by their content without the ID and by the client's host."""
+        groups: dict[tuple[bytes, str], list[Query]] = {}
+        for _ in range(DATAGRAMS_MAX):
+            try:
+                query = datagrams.receive(QUERY_BYTES_MAX)
+            except BlockingIOError:
+                break
+            except OSError as error:  # an ICMP message for an earlier response
+                log.debug("dns: %s", error)
+                continue
+            if self._queries < QUERIES_MAX:
+                self._queries += 1
+                groups.setdefault((query.data[2:], query.sender[0]), []).append(query)
+        return groups
+
+    async def _respond_datagrams(
+        self, datagrams: DatagramSocket, body: bytes, host: str, queries: list[Query]
+    ) -> None:
         try:
-            data = await self.respond(query.data, client=plain_host(query.sender[0]))
-            if data is not None:
-                await datagrams.respond(query, data)
-        except OSError as error:
-            log.debug("dns: cannot respond to %s: %s", query.sender, error)
+            encoded = await self._answer(body, plain_host(host), None)
+            if encoded is None:
+                return
+            for query in queries:
+                try:
+                    datagrams.respond(query, encoded.to_wire(query.data[:2]))
+                except OSError as error:
+                    log.debug("dns: cannot respond to %s: %s", query.sender, error)
         except Exception:  # one query must not end the server
             log.exception("dns: a query failed because of a bug")
         finally:
-            self._queries -= 1
+            self._queries -= len(queries)
 
     # TCP.
 
@@ -297,6 +369,13 @@ class DnsServer:
         with trio.fail_after(IDLE_SECONDS):
             await stream.send_all(len(found).to_bytes(2) + found)
         return True
+
+
+def _is_plain(question: Question, found: Found) -> bool:
+    """Return whether the response has only these records: no SOA record, no target of an alias."""
+    if not found.records or isinstance(question.asked, Apex):
+        return False
+    return found.records[0].kind != RdataType.CNAME
 
 
 def _is_loop(record: Record, owner: bytes) -> bool:

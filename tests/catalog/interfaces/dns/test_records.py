@@ -12,7 +12,7 @@ from dns.rdatatype import RdataType
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog.interfaces.dns.records import Message, Record, to_wire
+from catalog.interfaces.dns.records import Message, Record, encode
 
 NAME = b"\3web\7service\6consul\0"
 QUESTION = NAME + b"\0\x21\0\1"
@@ -33,7 +33,9 @@ def read(data: bytes) -> dns.message.Message:
 @pytest.mark.parametrize("size_max", [512, 1232, 4096, 65535])
 def test_each_answer_comes_with_the_addresses_of_its_target(size_max):
     """An answer that does not fit is omitted with its addresses, and TC is set."""
-    data = to_wire(Message(1, 0x8000, QUESTION, map(srv, range(2000))), size_max=size_max)
+    data = encode(Message(0x8000, QUESTION, map(srv, range(2000))), size_max=size_max).to_wire(
+        b"\0\1"
+    )
     found = read(data)
 
     targets = {one.target for one in found.answer[0]}
@@ -44,7 +46,7 @@ def test_each_answer_comes_with_the_addresses_of_its_target(size_max):
 
 def test_a_message_that_fits_is_complete():
     """TC is not set, whatever the size of the list."""
-    found = read(to_wire(Message(1, 0x8000, QUESTION, [srv(1), srv(2)]), size_max=512))
+    found = read(encode(Message(0x8000, QUESTION, [srv(1), srv(2)]), size_max=512).to_wire(b"\0\1"))
 
     assert 2 == len(found.answer[0]) == len(found.additional)
     assert not found.flags & dns.flags.TC
@@ -52,9 +54,12 @@ def test_a_message_that_fits_is_complete():
 
 def test_the_flag_can_be_left_out():
     """Some clients are content with a part."""
-    message = Message(1, 0x8000, QUESTION, map(srv, range(2000)))
+    message = Message(0x8000, QUESTION, map(srv, range(2000)))
 
-    assert not read(to_wire(message, size_max=512, truncate=False)).flags & dns.flags.TC
+    assert (
+        not read(encode(message, size_max=512, truncate=False).to_wire(b"\0\1")).flags
+        & dns.flags.TC
+    )
 
 
 def test_one_answer_without_addresses_is_better_than_none():
@@ -63,16 +68,21 @@ def test_one_answer_without_addresses_is_better_than_none():
     many = tuple(Record(long, RdataType.A, 0, bytes([10, 0, 0, number])) for number in range(60))
     record = Record(b"", RdataType.SRV, 0, struct.pack("!HHH", 1, 1, 80) + long, many)
 
-    found = read(to_wire(Message(1, 0x8000, QUESTION, [record, srv(1)]), size_max=512))
+    found = read(encode(Message(0x8000, QUESTION, [record, srv(1)]), size_max=512).to_wire(b"\0\1"))
 
     assert (1, 0) == (len(found.answer[0]), len(found.additional))
 
 
 def test_shuffling_does_not_change_the_selection():
     """A client that asks again gets the same servers, in another order."""
-    message = Message(1, 0x8000, QUESTION, [srv(number) for number in range(100)])
+    message = Message(0x8000, QUESTION, [srv(number) for number in range(100)])
     found = [
-        [str(one) for one in read(to_wire(message, size_max=512, shuffle=Random(seed))).answer[0]]
+        [
+            str(one)
+            for one in read(
+                encode(message, size_max=512, shuffle=Random(seed)).to_wire(b"\0\1")
+            ).answer[0]
+        ]
         for seed in range(5)
     ]
 
@@ -91,7 +101,7 @@ def test_every_message_can_be_read_and_fits(pairs, size_max):
     """This holds for any names and any size limit."""
     records = [srv(number, len(label).to_bytes() + label + b"\0") for number, label in pairs]
 
-    data = to_wire(Message(7, 0x8000, QUESTION, records), size_max=size_max)
+    data = encode(Message(0x8000, QUESTION, records), size_max=size_max).to_wire(b"\0\1")
 
     assert len(data) <= size_max
-    assert 7 == read(data).id
+    assert 1 == read(data).id

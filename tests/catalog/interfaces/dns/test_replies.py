@@ -13,7 +13,7 @@ from dns.rcode import Rcode
 from hypothesis import given
 from hypothesis import strategies as st
 
-from catalog.interfaces.dns.records import Record, to_wire
+from catalog.interfaces.dns.records import Record, encode
 from catalog.interfaces.dns.replies import (
     Rejected,
     read_query,
@@ -26,12 +26,12 @@ from catalog.interfaces.dns.replies import (
 
 def query(**more) -> dns.message.Message:
     """Return a query for an address."""
-    return dns.message.make_query("web.service.consul", "A", **more)
+    return dns.message.make_query("web.service.consul", "A", id=1, **more)
 
 
 def reread(message) -> dns.message.Message:
     """Return a response as a client reads it."""
-    return dns.message.from_wire(to_wire(message, size_max=4096))
+    return dns.message.from_wire(encode(message, size_max=4096).to_wire(b"\0\1"))
 
 
 @pytest.mark.parametrize(
@@ -117,7 +117,9 @@ def test_every_message_is_a_query_or_rejected(data):
     with suppress(Rejected):
         found = read_query(data)
         if found is not None:
-            to_wire(response(found, code=refusal_of(found) or Rcode.NOERROR), size_max=512)
+            encode(response(found, code=refusal_of(found) or Rcode.NOERROR), size_max=512).to_wire(
+                b"\0\1"
+            )
 
 
 def test_records_of_other_servers_are_passed_on():

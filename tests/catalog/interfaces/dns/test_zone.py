@@ -9,7 +9,7 @@ import dns.name
 import pytest
 from dns.rdatatype import RdataType
 
-from catalog.interfaces.dns.records import Message, Record, to_wire
+from catalog.interfaces.dns.records import Message, Record, encode
 from catalog.interfaces.dns.zone import Endpoint, Zone
 
 QUESTION = b"\3web\7service\6consul\0\0\1\0\1"
@@ -23,7 +23,9 @@ def zone() -> Zone:
 
 def parsed(records: Iterable[Record]) -> dns.message.Message:
     """Return records as the answer to a query for web.service.consul, as dnspython reads it."""
-    return dns.message.from_wire(to_wire(Message(1, 0x8000, QUESTION, records), size_max=4096))
+    return dns.message.from_wire(
+        encode(Message(0x8000, QUESTION, records), size_max=4096).to_wire(b"\0\1")
+    )
 
 
 def texts(records: Iterable[Record]) -> list[str]:
