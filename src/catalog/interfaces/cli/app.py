@@ -26,6 +26,7 @@ MODULES: Final = {
     "operating": ("operator", "snapshot", "event", "keyring"),
     "housekeeping": ("leave", "force_leave", "join", "metrics", "reload"),
     "access": ("acl",),
+    "import_consul": ("import_consul",),
     "offline": ("demo", "tls", "keygen", "validate", "completion", "version"),
 }
 """The functions and groups of commands in each module. A module is imported when it is needed."""
