@@ -21,8 +21,8 @@ import trio
 from attrs import evolve
 
 import quorum
+from catalog.certificate_expiry import CertificateExpiry
 from catalog.client import Registry
-from catalog.cluster.certificate_expiry import CertificateExpiry
 from catalog.cluster.keyring import change_keys
 from catalog.cluster.leader_hint import LeaderHint
 from catalog.cluster.membership import Membership

@@ -17,7 +17,7 @@ from catalog.features.services.checks import worst
 
 if TYPE_CHECKING:
     from catalog import KnownAgents
-    from catalog.cluster.certificate_expiry import CertificateExpiry
+    from catalog.certificate_expiry import CertificateExpiry
 
 
 @define(eq=False)

@@ -23,7 +23,7 @@ from catalog.features.services.checks import Status
 
 if TYPE_CHECKING:
     from catalog import RunningNode
-    from catalog.cluster.certificate_expiry import CertificateExpiry
+    from catalog.certificate_expiry import CertificateExpiry
 
 
 log = logging.getLogger("catalog")

@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from catalog.cluster.certificate_expiry import CertificateExpiry
+from catalog.certificate_expiry import CertificateExpiry
 from catalog.features.history.problems import LOOK_SECONDS, ProblemReports
 
 

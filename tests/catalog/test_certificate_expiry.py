@@ -12,7 +12,7 @@ from cryptography import x509
 
 from catalog import STANDARD
 from catalog.api import ScopedCatalog
-from catalog.cluster.certificate_expiry import CertificateExpiry
+from catalog.certificate_expiry import CertificateExpiry
 from catalog.cluster.requests import Metrics
 from catalog.features.history.requests import Overview
 from catalog.testing import open_cluster
@@ -70,5 +70,5 @@ async def test_operators_are_warned_until_the_certificate_is_renewed(
     assert 1 == sum(
         one.levelname == "WARNING" and problem.text in one.message for one in caplog.records
     )
-    alerts = (Path(__file__).parents[3] / "deploy" / "alerts.yml").read_text()
+    alerts = (Path(__file__).parents[2] / "deploy" / "alerts.yml").read_text()
     assert all("catalog_certificate_expiry_seconds" in text for text in (metrics, alerts))
