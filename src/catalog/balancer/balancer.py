@@ -75,14 +75,16 @@ class Balancer:
 class Pick:
     """One request with its attempts; made by `Balancer.pick`.
 
-    pick = balancer.pick()
-    while True:
-        with pick as instance:
-            try:
-                return call(instance)
-            except OSError as error:
-                if not pick.retry(error, safe=isinstance(error, ConnectionRefusedError)):
-                    raise
+    Enter it once for each attempt:
+
+        pick = balancer.pick()
+        while True:
+            with pick as instance:
+                try:
+                    return call(instance)
+                except OSError as error:
+                    if not pick.retry(error, safe=isinstance(error, ConnectionRefusedError)):
+                        raise
     """
 
     def __init__(self, balancer: Balancer, key: str | bytes | None) -> None:
