@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
-from catalog import WRITE, Command, Need, Refuse, check_cas, evolve_unchecked
+from catalog import WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.limits import check_extensions
 from catalog.features.services.records import NODE, NodeRecord
@@ -84,7 +84,7 @@ class RegisterNode(Command[NodeView | None]):
 
 @frozen
 class DeregisterNode(Command[None]):
-    """Remove a node with all its services and checks; an unknown node is not an error."""
+    """Remove a node with its services and checks; an unknown one is an error only with `cas`."""
 
     node: str = field(validator=check_name)
     cas: int | None = field(default=None, kw_only=True, validator=check_index)
@@ -95,6 +95,8 @@ class DeregisterNode(Command[None]):
         if (record := table.find(self.node)) is not None:
             check_cas(self.cas, record.view.node, "node %r", self.node)
             table.remove_node(record)
+        elif self.cas is not None:
+            raise _nothing_to_compare(f"node {self.node!r}")
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
@@ -152,7 +154,7 @@ class RegisterService(Command[Instance | None]):
 
 @frozen
 class DeregisterService(Command[None]):
-    """Remove a service with its checks; an unknown one is not an error."""
+    """Remove a service with its checks; an unknown one is an error only with `cas`."""
 
     node: str = field(validator=check_name)
     service_id: str = field(validator=check_name)
@@ -164,6 +166,8 @@ class DeregisterService(Command[None]):
         if (old := table.instance(self.node, self.service_id)) is not None:
             check_cas(self.cas, old.service, _SERVICE, self.service_id, self.node)
             table.remove(old)
+        elif self.cas is not None:
+            raise _nothing_to_compare(_SERVICE % (self.service_id, self.node))
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
@@ -233,7 +237,7 @@ class RegisterCheck(Command[NodeCheck | None]):
 
 @frozen
 class DeregisterCheck(Command[None]):
-    """Remove a check; an unknown one is not an error.
+    """Remove a check; an unknown one is an error only with `cas`.
 
     A check that is part of its service's definition returns when the service is registered again.
     """
@@ -252,6 +256,8 @@ class DeregisterCheck(Command[None]):
         ):
             check_cas(self.cas, old, _CHECK, self.check_id, self.node)
             table.set_check(record, record.owners[old.id], old.id, None)
+        elif self.cas is not None:
+            raise _nothing_to_compare(_CHECK % (self.check_id, self.node))
 
     def needs(self, db: Store) -> Iterable[Need]:
         """See `Command.needs`."""
@@ -391,6 +397,10 @@ def unknown_check(check_id: str, node: str) -> Refuse:
         f"register it first, alone or with its service",
         UNKNOWN_CHECK,
     )
+
+
+def _nothing_to_compare(what: str) -> Refuse:
+    return Refuse(f"{what} does not exist, so it has no index; nothing changed", Refusal.CONFLICT)
 
 
 def _require_free(record: NodeRecord, check_id: str, owner: str) -> None:

@@ -97,7 +97,7 @@ async def register_service(call: Call) -> Response:
     if replace:
         for one in await call.ask(LocalChecks()):
             ours = one.service is not None and one.service.id == new.id
-            if ours and one.definition is not None and one.state.id not in new.named_checks():
+            if ours and one.state.id not in new.named_checks():
                 await call.ask(DeregisterLocalCheck(one.state.id))
     return empty()
 

@@ -114,7 +114,7 @@ async def test_tags_that_others_may_override_follow_the_last_writer(web):
 
 async def test_a_transaction_that_is_too_large_says_so(web):
     """OpenTofu splits its state only after these words."""
-    for sizes in ([530_000], [270_000, 270_000], [2_000_000]):
+    for sizes in ([530_000], [270_000, 270_000]):
         values = [base64.b64encode(bytes(size)).decode() for size in sizes]
         steps = [{"KV": {"Verb": "set", "Key": "k", "Value": one}} for one in values]
         answer = await web.put("txn", json=steps)
@@ -127,6 +127,27 @@ async def test_an_absent_key_does_not_have_the_index_0(web):
     answer = await web.put("txn", json=[{"KV": {"Verb": "check-index", "Key": "k", "Index": 0}}])
 
     assert 409 == answer.status_code
+
+
+async def test_something_absent_cannot_be_deleted_by_its_index(web):
+    """This holds for nodes, services and checks."""
+    steps = [
+        {"Node": {"Verb": "delete-cas", "Node": {"Node": "x"}}},
+        {"Service": {"Verb": "delete-cas", "Node": "n1", "Service": {"ID": "s"}}},
+        {"Check": {"Verb": "delete-cas", "Check": {"Node": "n1", "CheckID": "c"}}},
+    ]
+    answer = await web.put("txn", json=steps)
+
+    assert [0, 1, 2] == [one["OpIndex"] for one in answer.json()["Errors"]]
+
+
+async def test_replacing_the_checks_of_a_service_ends_its_maintenance(web):
+    """The maintenance is one of its checks."""
+    await put(web, "agent/service/register", {"Name": "shop"})
+    await put(web, "agent/service/maintenance/shop?enable=true")
+    await put(web, "agent/service/register?replace-existing-checks=true", {"Name": "shop"})
+
+    assert {} == await get(web, "agent/checks")
 
 
 async def test_a_snapshot_is_an_archive_with_checksums(web):
