@@ -12,8 +12,7 @@ A data centre may follow the kind: `web.service.dc2.consul`, or `web.service.dc2
 one, the agent's own is meant. Addresses of the reverse trees are queried for PTR records (RFC 1035,
 section 3.5, and RFC 3596, section 2.5).
 
-Names are compared without regard to case (RFC 4343). They are returned as they were sent, because
-the registry's names have a case.
+Names are compared without regard to case (RFC 4343). They are returned as they were sent.
 """
 
 from __future__ import annotations

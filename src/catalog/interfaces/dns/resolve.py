@@ -7,31 +7,29 @@ terminating are left out.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterable, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
 from functools import cached_property
 from hashlib import blake2b
 from math import inf
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import evolve, frozen
 from dns.rdatatype import RdataType
 
-from catalog import Catalog, Consistency, PermissionDenied, Unavailable
+from catalog import Catalog, Consistency, Unavailable
 from catalog.cluster.requests import MemberHealth, Members, Role
 from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import (
     GetNode,
-    GossipServices,
     Lookup,
     Nodes,
-    Services,
     answer_of,
 )
-from catalog.features.services.values import GOSSIP, Answer, Instance, NodeView
+from catalog.features.services.values import GOSSIP, Instance, NodeView
 from catalog.interfaces.dns.names import (
     AddressName,
     Apex,
@@ -49,14 +47,10 @@ from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.dns.zone import Endpoint, Zone
 from catalog.wan.requests import Datacenters
 
-T = TypeVar("T")
-
 CACHED_SECONDS_MAX: Final = 3 * 86400.0
 """Greatest age of the agent's copy of a service, with `use_cache`."""
 PREPARED_MAX: Final = 256
 """Services whose records are kept for the next query."""
-SPELLINGS_SECONDS: Final = 1.0
-"""Time for which `Spellings` uses a list of names, so that unknown names cause little work."""
 REVERSE_ENTRIES_PER_SECOND: Final = 500
 """`ReverseIndex` is cached for a time that grows with the catalog: one second per this many nodes
 and instances."""
@@ -104,47 +98,6 @@ class Prepared:
     fit: bool
     """True if any instance is usable."""
     found: Found
-
-
-class Spellings:
-    """The catalog's names in any case, because DNS ignores the case of letters."""
-
-    def __init__(self, read: Callable[[], Awaitable[Iterable[str]]]) -> None:
-        self._read = read
-        self._names: dict[str, str] = {}
-        """The names by themselves, and by their lower-case form."""
-        self._expires = -inf
-        self._reading = trio.Lock()
-
-    async def find(self, name: str, ask: Callable[[str], Awaitable[T | None]]) -> T | None:
-        """Return what `ask` finds for a name, in the first spelling for which it finds anything."""
-        denied = None
-        async with aclosing(self._of(name)) as spellings:
-            async for spelling in spellings:
-                try:
-                    if (found := await ask(spelling)) is not None:
-                        return found
-                except PermissionDenied as error:
-                    denied = error  # the token may read another spelling
-        if denied is not None:
-            raise denied
-        return None
-
-    async def _of(self, name: str) -> AsyncGenerator[str]:
-        for spelling in dict.fromkeys((name, name.lower())):
-            yield spelling
-        if (known := await self.known(name)) not in (name, name.lower()):
-            yield known
-
-    async def known(self, name: str) -> str:
-        """Return the spelling in the list of names; the given one if that is there, or none is."""
-        if trio.current_time() >= self._expires:
-            async with self._reading:
-                if trio.current_time() >= self._expires:
-                    names = {one: one for one in await self._read()}
-                    self._names = {one.lower(): one for one in names} | names
-                    self._expires = trio.current_time() + SPELLINGS_SECONDS
-        return self._names.get(name) or self._names.get(name.lower(), name)
 
 
 class ReverseIndex:
@@ -195,10 +148,6 @@ class Resolver:
         self._random = random
         self._max_age = CACHED_SECONDS_MAX if settings.use_cache else None
         self._prepared: dict[Hashable, Prepared] = {}
-        self._services = Spellings(self._service_names)
-        self._gossip_services = Spellings(self._gossip_names)
-        """They are asked first, because any other spelling needs a server."""
-        self._nodes = Spellings(self._node_names)
         self._reverse = ReverseIndex(catalog)
         self._others: dict[str, Resolver] = {}
         """The resolvers of other data centres, by name."""
@@ -220,16 +169,6 @@ class Resolver:
             random=self._random,
             is_remote=True,
         )
-
-    async def _service_names(self) -> Iterable[str]:
-        return (await self._catalog.ask(Services(consistency=Consistency.STALE))).value
-
-    async def _gossip_names(self) -> Iterable[str]:
-        return (await self._catalog.ask(GossipServices())).value or ()
-
-    async def _node_names(self) -> Iterable[str]:
-        request = Nodes(instances=False, consistency=Consistency.STALE)
-        return [view.node.name for view in (await self._catalog.ask(request)).value]
 
     async def find(self, asked: Meaning, kind: RdataType, *, client: str = "") -> Found | None:
         """Return the records of a name; `None`: the name does not exist.
@@ -253,7 +192,7 @@ class Resolver:
                 end = Endpoint("", str(address))
                 return Found(zone.addresses(kind, (end,), ttl=self._settings.node_ttl))
             case NodeName(name):
-                view = await self._nodes.find(name, self._node)
+                view = await self._node(name)
                 return None if view is None else Found(zone.node(kind, _of_node(view)))
             case ServiceName(name, tag):
                 return await self._service(name, tag, kind)
@@ -285,19 +224,14 @@ class Resolver:
                     return view
         return (await self._catalog.ask(GetNode(name, consistency=Consistency.STALE))).value
 
-    async def _instances(self, name: str) -> Answer | None:
+    async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
         request = Lookup(name, healthy=False, consistency=Consistency.STALE, max_age=self._max_age)
         answer = answer_of(await self._catalog.ask(request))
-        return answer if answer.instances else None
-
-    async def _service(self, name: str, tag: str | None, kind: RdataType) -> Found | None:
-        spelling = name if self._is_remote else await self._gossip_services.known(name)
-        answer = await self._services.find(spelling, self._instances)
-        if answer is None:
-            return None
         instances = answer.instances
+        if not instances:
+            return None
         prepared = self._prepare(
-            ServiceName(instances[0].service.name, tag and tag.lower()),
+            ServiceName(name.lower(), tag and tag.lower()),
             instances,
             (self._zone, kind, self._settings.service_ttl),
             lambda one: self._is_fit(one) and (tag is None or _has_tag(one, tag)),
@@ -329,22 +263,17 @@ class Resolver:
         return prepared
 
     async def _query(self, name: str, kind: RdataType, client: str) -> Found | None:
-        for spelling in dict.fromkeys((name, name.lower())):
-            request = ExecuteQuery(spelling, address=client, consistency=Consistency.STALE)
-            result = (await self._catalog.ask(request)).value
-            if result is not None:
-                break
-        else:
+        request = ExecuteQuery(name, address=client, consistency=Consistency.STALE)
+        result = (await self._catalog.ask(request)).value
+        if result is None or not result.instances:
             return None
         instances = result.instances
-        if not instances:
-            return None
         if not result.near:  # the server has shuffled them
             instances = tuple(sorted(instances, key=lambda one: (one.node.name, one.service.id)))
         own_ttl = result.query.dns_ttl
         ttl = self._settings.service_ttl if own_ttl is None else int(own_ttl)
         zone = evolve(self._zone, datacenter=result.datacenter or self._zone.datacenter)
-        prepared = self._prepare(QueryName(spelling), instances, (zone, kind, ttl))
+        prepared = self._prepare(QueryName(name.lower()), instances, (zone, kind, ttl))
         return Found(prepared.found.records) if result.near else prepared.found
 
     def _is_fit(self, instance: Instance) -> bool:

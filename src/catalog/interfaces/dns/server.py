@@ -25,11 +25,9 @@ from attrs import evolve, frozen
 from dns.rcode import Rcode
 from dns.rdatatype import RdataType
 
-from catalog import CALLER_ADDRESS, Catalog
-from catalog.cluster.requests import Members, Role
+from catalog import CALLER_ADDRESS, Catalog, take_turn
 from catalog.config.addresses import parse_address
-from catalog.errors import CatalogError, NoServers, StartError
-from catalog.features.services.queries import GossipServices
+from catalog.errors import CatalogError, StartError, Unavailable
 from catalog.interfaces.dns.cache import Cache
 from catalog.interfaces.dns.datagrams import DatagramSocket, Query
 from catalog.interfaces.dns.names import (
@@ -54,9 +52,9 @@ from catalog.interfaces.dns.replies import (
 )
 from catalog.interfaces.dns.resolve import Found, Resolver
 from catalog.interfaces.dns.settings import DnsSettings
+from catalog.interfaces.dns.watchdog import Watchdog
 from catalog.interfaces.dns.zone import Zone
 from quorumkit.addresses import Address, format_address
-from quorumkit.errors import first_error
 from quorumkit.listeners import open_tcp_listeners, plain_host
 
 log = logging.getLogger("catalog")
@@ -82,8 +80,6 @@ LOCAL_SECONDS_MAX: Final = 1.0
 must have the error by then."""
 REMOTE_SECONDS_MAX: Final = 4.0
 """Time for a response that may come from another data centre."""
-GRACE_SECONDS: Final = 0.1
-"""Time after which the server checks whether there is a server that could still answer."""
 ALIASES_MAX: Final = 3
 """The longest chain of CNAME records that is followed, as in Consul."""
 PORT_ATTEMPTS_MAX: Final = 32
@@ -111,7 +107,7 @@ class DnsServer:
         self, catalog: Catalog, *, datacenter: str, settings: DnsSettings, random: Random
     ) -> None:
         texts = [one for one in (settings.domain, settings.alt_domain) if one]
-        self._catalog = catalog
+        self._watchdog = Watchdog(catalog)
         self._datacenter = datacenter
         self._zones = {
             domain: Zone(domain, datacenter, settings.node_ttl, settings.service_ttl)
@@ -161,6 +157,7 @@ class DnsServer:
             self._questions.add(body, question, size=ENTRY_BYTES + PARSED_FACTOR * len(body))
         CALLER_ADDRESS.set(client)
         found = await self._look_up(question, client)
+        await take_turn()  # many lookups may end at once
         key = (body, client, size_max, found.digest if isinstance(found, Found) else b"")
         if (encoded := self._responses.get(key)) is not None:
             return encoded
@@ -188,9 +185,9 @@ class DnsServer:
             return question.refusal
         try:
             return await self._find(question, client)
-        except (CatalogError, trio.TooSlowError) as error:
+        except CatalogError as error:
             name = question.query.question[0].name
-            log.info("dns: no response for %s: %s", name, str(error) or "the servers are too slow")
+            log.info("dns: no response for %s: %s", name, error)
             return Rcode.SERVFAIL
         except (ValueError, TypeError):
             return None  # the registry cannot have such a name
@@ -232,29 +229,15 @@ class DnsServer:
         asked, datacenter = question.asked, question.datacenter
         remote = datacenter.lower() not in ("", self._datacenter.lower())
         patient = remote or isinstance(asked, QueryName)
-        found: Found | None = None
-
-        async def check_servers() -> None:
-            await trio.sleep(GRACE_SECONDS)
-            local = (await self._catalog.ask(GossipServices())).value
-            name = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
-            if local is None or name in {one.lower() for one in local}:
-                return  # the name needs no server
-            members = await self._catalog.ask(Members())
-            if not any(one.role is Role.SERVER and one.health.alive for one in members):
-                raise NoServers("no server is alive")
-
-        with trio.fail_after(REMOTE_SECONDS_MAX if patient else LOCAL_SECONDS_MAX):
+        service = asked.name.lower() if isinstance(asked, ServiceName) and not remote else None
+        with trio.move_on_after(REMOTE_SECONDS_MAX if patient else LOCAL_SECONDS_MAX) as scope:
+            self._watchdog.add(scope, service)
             try:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(check_servers)
-                    resolver = await self._resolvers[question.zone.domain].at(datacenter)
-                    if resolver is not None:
-                        found = await resolver.find(asked, question.kind, client=client)
-                    nursery.cancel_scope.cancel()
-            except ExceptionGroup as group:
-                raise first_error(group) from None
-        return found
+                resolver = await self._resolvers[question.zone.domain].at(datacenter)
+                return resolver and await resolver.find(asked, question.kind, client=client)
+            finally:
+                self._watchdog.remove(scope)
+        raise Unavailable("no server is alive, or the servers are too slow")
 
     async def _resolved(
         self, alias: Record, kind: RdataType, client: str, aliases: int

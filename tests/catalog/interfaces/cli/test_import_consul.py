@@ -70,7 +70,7 @@ def run(answers, root, capsys):
     return run
 
 
-async def test_data_and_tokens_work_as_they_did_in_consul(run, node, root):
+async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, node, root):
     """What cannot be copied is listed."""
     report = await run()
 
@@ -89,7 +89,7 @@ async def test_data_and_tokens_work_as_they_did_in_consul(run, node, root):
     assert {"db-up", "ping"} == {one.id for one in instance.all_checks}
 
 
-async def test_only_differences_are_written_and_none_in_a_dry_run(run, root):
+async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock, run, root):
     """So the import can be repeated."""
     tokens = await root.read(Tokens())
     assert ALL == (await run(dry_run=True))["copied"]
@@ -101,7 +101,7 @@ async def test_only_differences_are_written_and_none_in_a_dry_run(run, root):
     assert ALL == (await run())["unchanged"]
 
 
-async def test_a_copy_that_reads_differently_is_a_failure(run, root, monkeypatch):
+async def test_a_copy_that_reads_differently_is_a_failure(autojump_clock, run, root, monkeypatch):
     """Here each key is lost after it was written."""
     read = root.read
 

@@ -120,7 +120,9 @@ def test_cached_responses_equal_those_of_a_new_server(steps):
     trio.run(compare, clock=trio.testing.MockClock(autojump_threshold=0))
 
 
-async def test_a_response_is_encoded_once_per_change_and_still_shuffled(cluster, monkeypatch):
+async def test_a_response_is_encoded_once_per_change_and_still_shuffled(
+    autojump_clock, cluster, monkeypatch
+):
     """Each client keeps its own selection, and any of those records may come first."""
     encode, encoded = catalog.interfaces.dns.server.encode, []
     monkeypatch.setattr(
@@ -140,7 +142,7 @@ async def test_a_response_is_encoded_once_per_change_and_still_shuffled(cluster,
     assert await content(server, wire(), "10.9.0.1") != await content(server, wire(), "10.9.0.2")
 
 
-async def test_a_cached_response_does_not_hide_an_outage(cluster):
+async def test_a_cached_response_does_not_hide_an_outage(autojump_clock, cluster):
     """The response is SERVFAIL, as without a cache."""
     server = server_of(ScopedCatalog(cluster.nodes["c1"]))
     assert Rcode.NOERROR == (await content(server, wire()))[0]
@@ -175,7 +177,9 @@ class Flood:
 
 
 @pytest.mark.parametrize(("names", "sent_max"), [(1, 2 * DATAGRAMS_MAX), (500, 4)])
-async def test_a_flood_leaves_other_tasks_their_turn(cluster, nursery, names, sent_max):
+async def test_a_flood_leaves_other_tasks_their_turn(
+    autojump_clock, cluster, nursery, names, sent_max
+):
     """Between two steps of a task such as Raft's, only a few different queries are answered."""
     flood = Flood(
         [wire(f"t{number % names}.web.service.consul", id=number) for number in range(500)]
