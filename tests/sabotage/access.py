@@ -8,6 +8,7 @@ from catalog.features.acl.control import ServerGuard
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.tables import TOKEN_TABLE
 from catalog.features.kv.values import KeyValue
+from catalog.features.local.registrations import Registration
 from catalog.rpc import serving
 from catalog.watch.requests import WatchBatch
 from tests.sabotage.rows import Named, broken
@@ -97,3 +98,29 @@ def decided_before_the_log_is_applied(patch):
         pass
 
     patch.setattr(ServerGuard, "_catch_up", nothing)
+
+
+LASTING = "tests/catalog/features/acl/test_lasting_requests.py::test_"
+
+
+@broken(Named(f"{LASTING}a_subscription_loses_and_gains_rows_with_its_permissions[direct]"))
+def copy_outlives_its_permissions(patch):
+    """A subscriber keeps the rows that its token may no longer read."""
+    patch.setattr(CheckedCaller, "fingerprint", 0)
+
+
+@broken(Named(f"{LASTING}the_log_stream_ends_with_its_permission[token]"))
+def log_stream_checked_once(patch):
+    """The stream of the log goes on after its token has ended."""
+    patch.setattr("catalog.interfaces.http.monitor._while_permitted", lambda _, lines: lines)
+
+
+@broken(
+    Named(
+        "tests/catalog/features/acl/test_outages.py"
+        "::test_a_deleted_token_registers_nothing_after_a_failed_write"
+    )
+)
+def agent_lends_its_token(patch):
+    """An agent writes with its own token what only a revoked token has asked for."""
+    patch.setattr(Registration, "accepted", property(lambda _: True, lambda *_: None))

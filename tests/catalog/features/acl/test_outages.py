@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from math import inf
 from random import Random
 from unittest.mock import AsyncMock
 from uuid import uuid4
@@ -30,6 +31,7 @@ from catalog.interfaces.dns.server import DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
+from catalog.store.replica import Replica
 from catalog.testing import open_cluster
 
 ROOT, AGENT = "root", "agent"
@@ -175,6 +177,13 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
     await trio.sleep(5)
     with pytest.raises(TokenNotFound):
         await user(cluster, "c1", "old").ask(LocalServices())
+
+
+async def test_a_server_that_has_not_caught_up_reports_no_permissions(cluster, monkeypatch):
+    """An agent would replace those that it knows by the ones of an empty replica."""
+    monkeypatch.setattr(Replica, "age", inf)
+    with pytest.raises(Unavailable):
+        await cluster.nodes["s1"].ask(ResolveToken())
 
 
 async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autojump_clock):

@@ -59,6 +59,20 @@ async def test_a_child_runs_a_module_with_its_arguments(
 
 
 @pytest.mark.long
+async def test_a_child_imports_nothing_from_the_current_directory(
+    supervisor: Supervisor, module: Callable[[str], str], tmp_path: Path, monkeypatch
+) -> None:
+    """A user's project may have a package named `catalog`."""
+    (tmp_path / "shop" / "catalog").mkdir(parents=True)
+    (tmp_path / "shop" / "catalog" / "__init__.py").touch()
+    monkeypatch.chdir(tmp_path / "shop")
+    child = supervisor.start("one", module("print('started')"), piped=True)
+
+    with trio.fail_after(20):
+        assert [b"started"] == [line async for line in child.lines()]
+
+
+@pytest.mark.long
 async def test_a_child_that_ends_by_itself_ends_the_watch(
     supervisor: Supervisor, module: Callable[[str], str]
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from math import inf
+from typing import Any
 
 import httpx
 import pytest
@@ -48,7 +49,8 @@ def test_the_number_of_remembered_clients_is_limited(monkeypatch):
 @pytest.mark.parametrize("limit", ["rate", "rate_per_client"])
 async def test_a_flood_costs_no_lock(mock_clock, limit):
     """The flood even has the holder's address. Neither it nor the holder is without a limit."""
-    settings = HttpSettings(**{f"read_{limit}": 1, f"write_{limit}": 1})
+    rates: dict[str, Any] = {f"read_{limit}": 1, f"write_{limit}": 1}
+    settings = HttpSettings(**rates)
     transport = httpx.ASGITransport(Guard(Response(), settings))
     async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as web:
         await web.put("kv/jobs/lock?acquire=s")
