@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.long
+
 DOCS = Path(__file__).resolve().parent.parent / "docs"
 PAGES = (
     "embedding.md",

@@ -59,6 +59,7 @@ def test_the_registry_runs_in_one_process():
     assert re.fullmatch(r"\['10.0.1.1'\]\n.*another backend is named 'a'.*\n", run("first.py"))
 
 
+@pytest.mark.long
 def test_three_servers_form_a_cluster():
     """A client writes and reads as soon as they have met."""
     lines = blocks(PAGE, "commands")["servers"]
@@ -75,6 +76,7 @@ def test_three_servers_form_a_cluster():
         assert "['a']\n" == run("client.py", addresses[1])
 
 
+@pytest.mark.long
 def test_the_new_release_has_its_command_and_its_rows_feed_a_balancer():
     """A server that is alone raises the version at once."""
     program = f"""
@@ -95,6 +97,7 @@ with catalog.blocking.open_node(catalog.AgentConfig.dev(bind="127.0.0.1:0"), PRO
     assert "10.0.1.1:8000\n()\n" == run("-c", program)
 
 
+@pytest.mark.long
 def test_a_lease_ends_in_a_quiet_cluster():
     """No other command advances the clock. The trigger ends the lease of a removed backend."""
     program = """
@@ -120,6 +123,7 @@ trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     assert "b\nb\n" == run("-c", program)
 
 
+@pytest.mark.long
 def test_a_consumer_calls_a_provider():
     """Both find their agent in the environment. The README has the same two programs."""
     readme = blocks((DOCS.parent / "README.md").read_text(), "example")

@@ -95,12 +95,12 @@ def impurities(path: Path) -> Iterator[str]:
         allowed |= {"random", "cbor2", "cattrs"}
     if "catalog" in parts:  # its simulator runs whole agents, in loops with clocks of its own
         allowed |= {"trio", "logging"}
-    for node in tree.body:
+    for statement in tree.body:
         modules = []
-        if isinstance(node, ast.Import):
-            modules = [alias.name for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
-            modules = [node.module or ""]
+        if isinstance(statement, ast.Import):
+            modules = [alias.name for alias in statement.names]
+        elif isinstance(statement, ast.ImportFrom):
+            modules = [statement.module or ""]
         for module in modules:
             if module.split(".")[0] in IMPURE - allowed:
                 yield f"{name_of(path)} imports {module}"

@@ -132,6 +132,7 @@ def test_the_shop_loses_no_order_when_each_process_is_killed(start, tmp_path):
     wait_until(lambda: all(rows_in(tmp_path / name) == listed for name in NAMES))
 
 
+@pytest.mark.long
 def test_the_guide_works_with_gunicorn(start, tmp_path):
     """The workers are forked with an open client, and start before the server does."""
     page = (ROOT / "docs" / "guides" / "web.md").read_text()

@@ -414,6 +414,7 @@ async def test_a_function_that_blocks_takes_no_thread_from_others(nursery):
     assert 0 == borrowed
 
 
+@pytest.mark.long
 def test_all_packages_of_a_process_share_the_thread():
     """A second event loop would only compete with the first one for the interpreter."""
     links, storage = MemoryNetwork().link("ann"), MemoryStorage(members=Members(voters=("ann",)))

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.simulation.registry.fuzz import fuzz
+
+pytestmark = pytest.mark.long
 
 
 async def test_no_valid_request_stops_a_server(tmp_path):

@@ -18,6 +18,8 @@ from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.site import Agent, Lan
 from tests.simulation.registry.world import World
 
+pytestmark = pytest.mark.long
+
 FAULT_SECONDS = 6.0
 CONVERGENCE_SECONDS = 10.0
 

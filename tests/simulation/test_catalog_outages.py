@@ -25,6 +25,7 @@ async def _nothing_written(*_: object) -> int:
     return 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("promise", "target", "name", "value"),
     [
@@ -40,6 +41,7 @@ def test_a_broken_rule_is_found(monkeypatch, promise, target, name, value) -> No
     assert [promise] == [one.promise for one in outages.run(1, outages=1).violations]
 
 
+@pytest.mark.long
 def test_a_false_empty_list_is_found(monkeypatch) -> None:
     """The agent answers for a former gossip service as if it had all instances."""
     monkeypatch.setattr(reads.MergedReads, "_has_gossip", lambda *_: True)

@@ -23,6 +23,7 @@ QUICK = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", QUICK)
 def test_the_simulator_notices(name: str) -> None:
     """A broken rule violates an invariant that depends on it."""

@@ -36,6 +36,7 @@ def test_no_guarantee_is_broken():
     }
 
 
+@pytest.mark.long
 async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_snapshot(
     nursery, autojump_clock, monkeypatch
 ):
@@ -59,6 +60,7 @@ async def test_a_follower_that_loses_power_before_its_receipt_soon_gets_another_
     assert Loop.snapshot_received is save
 
 
+@pytest.mark.long
 def test_a_seed_determines_its_run(caplog):
     """The same seed gives the same events, in the same order."""
     caplog.set_level(logging.INFO)

@@ -128,6 +128,7 @@ def test_no_two_clients_hold_a_lock():
     simulate(Locks, workload=partial(work_alone, name="pump"), seeds=range(3), seconds=8.0)
 
 
+@pytest.mark.long
 def test_a_queue_gives_each_item_once_and_in_order():
     """Crashes neither duplicate nor reorder items."""
 
@@ -150,6 +151,7 @@ def test_a_queue_gives_each_item_once_and_in_order():
     assert total > 30
 
 
+@pytest.mark.long
 def test_a_dict_is_a_dict():
     """Its results are those that one in a single process would give."""
 
@@ -179,6 +181,7 @@ def test_a_dict_is_a_dict():
                     model |= {key: new} if done.result else {}
 
 
+@pytest.mark.long
 def test_a_set_knows_what_is_new():
     """`add` and `discard` report whether the item was present."""
 
@@ -193,6 +196,7 @@ def test_a_set_knows_what_is_new():
             items = items | {item} if done.name == "add" else items - {item}
 
 
+@pytest.mark.long
 def test_a_counter_returns_the_sum():
     """Each result has all additions before it, once."""
 
@@ -206,6 +210,7 @@ def test_a_counter_returns_the_sum():
             assert total == done.result
 
 
+@pytest.mark.long
 def test_a_value_is_replaced_only_at_its_current_version():
     """Only one of two clients that saw the same version succeeds."""
 

@@ -103,6 +103,7 @@ def test_the_guarantees_name_every_exception():
         assert topology == links(5, row.split("|")[2].replace(",", ""))
 
 
+@pytest.mark.long
 def test_three_servers_do_what_can_be_done_in_every_topology():
     """Progress is as predicted, the leader is stable, and the cluster recovers in time."""
     assert [] == judge(each for topology in two_way(3) for each in situations(topology))
@@ -124,6 +125,7 @@ def test_five_servers_do_what_can_be_done_in_every_topology():
     assert [] == judge(every)
 
 
+@pytest.mark.long
 def test_five_servers_wait_where_none_is_electable():
     """No term is started meanwhile, and the cluster recovers when the links heal."""
     every = [
@@ -139,6 +141,7 @@ def test_five_servers_wait_where_none_is_electable():
     assert all(0 < outcome.recovery <= HEAL for outcome in outcomes)
 
 
+@pytest.mark.long
 def test_five_servers_bear_links_that_work_one_way():
     """Known one-way topologies are played with equal logs."""
     assert [] == judge(
@@ -149,6 +152,7 @@ def test_five_servers_bear_links_that_work_one_way():
     )
 
 
+@pytest.mark.long
 def test_plain_raft_flaps_where_ours_does_not():
     """The chain: its end hears no leader, and deposes it again and again."""
     (chain,) = (topology for topology in named(5) if topology.name == "chain")
@@ -158,6 +162,7 @@ def test_plain_raft_flaps_where_ours_does_not():
     assert sum(play(each, hold=30).elections for each in every) == 0
 
 
+@pytest.mark.long
 def test_an_idle_cluster_is_as_quiet(monkeypatch):
     """No election or new term occurs, although the candidates' logs stay up to date."""
     monkeypatch.setattr("tests.simulation.raft.links.WRITES", 0.001)
@@ -196,6 +201,7 @@ def test_equal_arguments_give_equal_outcomes():
     assert play(situation, hold=HOLD_MIN, seed=4) != play(situation, hold=HOLD_MIN, seed=5)
 
 
+@pytest.mark.long
 def test_the_command_prints_the_table(capsys):
     """Each topology has a row, which compares plain Raft with ours for equal logs."""
     assert main(["--links", "3", "--hold", "15", "--json"]) == 0

@@ -124,6 +124,7 @@ def shown(whole, moment, *, then=""):
     return done.stdout
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not BROWSER, reason="there is no Chromium on the PATH")
 def test_a_browser_plays_it(records):
     """The page opens at a given frame, shows the leader and the caption, and plays."""

@@ -42,6 +42,7 @@ def test_invariants_hold_in_a_quick_sweep_and_everything_happens_in_it():
         assert total.operations[what], what
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 2, 4, 5])
 def test_clusters_of_other_sizes_keep_the_invariants(nodes):
     """This includes even sizes and a single server."""
@@ -51,6 +52,7 @@ def test_clusters_of_other_sizes_keep_the_invariants(nodes):
         assert report.violations == [], str(report.violations[0])
 
 
+@pytest.mark.long
 def test_equal_seeds_are_equal_runs_in_every_process():
     """The runs do not depend on the hash seed."""
     script = "from quorum.testing.simulation import run; print(run(5, steps=300).digests[5])"
@@ -92,6 +94,7 @@ def words(chance):
     return chance.choice((b"a", b"b", b"bad"))
 
 
+@pytest.mark.long
 def test_a_machine_of_ones_own_runs_under_the_same_faults():
     """One line for the user; commands that fail do so everywhere alike."""
     for seed in range(1, 9):
@@ -101,6 +104,7 @@ def test_a_machine_of_ones_own_runs_under_the_same_faults():
         assert report.commits
 
 
+@pytest.mark.long
 def test_a_machine_that_forgets_something_in_its_snapshot_is_found():
     """It differs from the other replicas as soon as one of them was restored."""
 
@@ -118,6 +122,7 @@ def test_a_machine_that_forgets_something_in_its_snapshot_is_found():
     assert "State Machine Safety" in found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("copies", [True, False])
 def test_a_snapshot_in_chunks_must_not_see_what_comes_later(copies):
     """It is made while the machine goes on; one that looks at the machine itself is found."""
@@ -151,6 +156,7 @@ def test_a_snapshot_in_chunks_must_not_see_what_comes_later(copies):
     assert (["State Machine Safety"] if not copies else []) == found
 
 
+@pytest.mark.long
 def test_a_machine_that_depends_on_how_runs_are_cut_is_found():
     """Runs are cut differently on every replica."""
 
@@ -203,6 +209,7 @@ def test_a_repaired_majority_is_one_in_every_configuration_that_may_come(seed):
     assert run(seed, steps=600).violations == []
 
 
+@pytest.mark.long
 def test_drivers_and_data_directories_stay_within_their_limits(monkeypatch):
     """The check also detects a journal that deletes nothing."""
     assert soak(1, 30)["entries applied"] > 500

@@ -241,6 +241,7 @@ def test_in_the_end_replicas_are_compared_with_what_clients_know():
     assert "Outcome: AssertionError" in found_in(Counter, one, outcome=all_of_it)
 
 
+@pytest.mark.long
 def test_a_command_that_fails_unexpectedly_is_found():
     """`CommandMachine` turns an exception into a result, which the workload must expect."""
 
@@ -255,6 +256,7 @@ def test_a_command_that_fails_unexpectedly_is_found():
     simulate(Counter, workload=expected, seeds=range(2))
 
 
+@pytest.mark.long
 def test_clients_live_in_virtual_time():
     """They sleep, give up, and have tasks, as in any program of trio's."""
 
@@ -273,6 +275,7 @@ def test_clients_live_in_virtual_time():
     assert report.simulated > 1
 
 
+@pytest.mark.long
 def test_a_failing_run_says_how_to_see_it_and_how_to_repeat_it(monkeypatch, tmp_path):
     """Its page is written, and the variable that it names repeats the seed, and it alone."""
 
@@ -291,6 +294,7 @@ def test_a_failing_run_says_how_to_see_it_and_how_to_repeat_it(monkeypatch, tmp_
     assert said == found_in(Forgetful, seeds=[], pages=tmp_path / "pages")
 
 
+@pytest.mark.long
 def test_a_run_that_depends_on_more_than_its_seed_is_said_to():
     """The written trace may show another run, or be missing."""
 
@@ -364,6 +368,7 @@ def storing(write, **reading):
     return use
 
 
+@pytest.mark.long
 def test_a_store_that_is_used_well_is_linearizable():
     """This holds under any faults of servers and messages."""
     simulate(Store, workload=storing(once), seeds=range(5))
@@ -378,6 +383,7 @@ def test_a_put_that_happens_twice_is_found():
     assert re.search(r"c\d got \d+$", said, re.MULTILINE)
 
 
+@pytest.mark.long
 def test_reads_of_an_old_state_are_found():
     """Reads with `max_age` are not linearizable."""
     assert "Linearizability" in found_in(Store, storing(once, max_age=5.0), seeds=range(100))
@@ -460,6 +466,7 @@ async def hold_briefly(client):
         await client.replica.do(ShortLease.release)
 
 
+@pytest.mark.long
 def test_an_object_with_commands_is_tried_by_the_code_that_uses_it():
     """`client.replica` is what `open_replica` gives, in a world that breaks."""
     report = simulate(Tickets, workload=buy, seeds=range(5))
@@ -468,6 +475,7 @@ def test_an_object_with_commands_is_tried_by_the_code_that_uses_it():
     assert report.faults["crash"]
 
 
+@pytest.mark.long
 def test_objects_with_commands_that_are_not_deterministic_are_found():
     """Chance within a command gives each replica a state of its own."""
 
@@ -485,6 +493,7 @@ async def buy_any(client):
     await client.replica.do(Tickets.sell, client.name)
 
 
+@pytest.mark.long
 def test_progress_is_not_required_without_an_electable_server():
     """In this seed the newest log belongs to a non-voter."""
 
@@ -508,6 +517,7 @@ async def work_alone(client):
                 client.notes["inside"] -= 1
 
 
+@pytest.mark.long
 def test_a_holder_that_trusts_its_lease_for_too_long_is_found(monkeypatch):
     """Another client acquires the lock while the holder is partitioned."""
     faults = Faults(timed=("partition", "leader cut off", "pause"))

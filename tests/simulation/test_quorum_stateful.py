@@ -54,6 +54,7 @@ class Counting(ClusterRules):
         assert all(each.total <= self.total for each in self.machines)
 
 
+@pytest.mark.long
 def test_a_sound_machine_is_like_its_model():
     """The results match the model under crashes and partitions."""
     run_state_machine_as_test(Counting, settings=EXAMPLES)

@@ -37,6 +37,7 @@ def test_invariants_hold_by_fresh_seeds(run_seed: int) -> None:
         assert [] == [str(finding) for finding in run(seed, periods=100).violations]
 
 
+@pytest.mark.long
 def test_the_sweep_is_not_an_idle_one(sweep: Report) -> None:
     """Every kind of fault struck, and everything that can be reported of a member was."""
     assert set(TIMED) == set(sweep.faults)
@@ -60,6 +61,7 @@ def test_the_sweep_is_not_an_idle_one(sweep: Report) -> None:
     assert len(SEEDS) / 2 < len(sweep.detecting)
 
 
+@pytest.mark.long
 def test_a_seed_decides_the_run() -> None:
     """Equal seeds give equal traces in processes whose hashes of texts differ; others do not."""
     program = "from tests.simulation.gossip import run; print(run(4, periods=50).digests[4])"
@@ -77,6 +79,7 @@ def test_a_seed_decides_the_run() -> None:
     assert run(5, periods=50).digests[5] not in digests
 
 
+@pytest.mark.long
 def test_the_command_reports_what_it_did(capsys: pytest.CaptureFixture[str]) -> None:
     """The output is one JSON object, and the exit code is 0 without violations."""
     assert main(["--seeds", "1", "--first", "3", "--periods", "20", "--json"]) == 0

@@ -9,6 +9,7 @@ from tests.simulation.gossip.record_chaos import run
 from tests.simulation.gossip.scenarios import SCENARIOS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_no_invariant_of_records_is_violated(seed: int) -> None:
     """Members publish during partitions, loss, restarts and suspensions, with drifting clocks."""
@@ -17,6 +18,7 @@ def test_no_invariant_of_records_is_violated(seed: int) -> None:
     assert report.happenings["records changed"] > 100
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ROWS)
 def test_the_simulator_notices(name: str) -> None:
     """Each broken rule violates the invariant that depends on it."""

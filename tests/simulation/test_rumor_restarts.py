@@ -16,6 +16,7 @@ from tests.simulation.gossip.world import World
 NAMES = [f"pod-{number}" for number in range(10)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pause", [1.0, 5.0, 20.0])
 @pytest.mark.parametrize("seed", range(2))
 def test_pods_that_restart_one_after_the_other_converge_soon(seed: int, pause: float) -> None:

@@ -14,6 +14,7 @@ from tests.sabotage.__main__ import main
 from tests.sabotage.gossip import ROWS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ROWS)
 def test_the_simulator_notices(name: str) -> None:
     """A broken rule violates an invariant that depends on it."""

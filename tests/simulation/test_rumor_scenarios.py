@@ -27,6 +27,7 @@ from tests.simulation.gossip.scenarios.lifeguard import (
 )
 
 
+@pytest.mark.long
 def test_new_members_are_known_within_seconds() -> None:
     """This holds for four and for twenty members, at each rate of loss."""
     result = SCENARIOS["join"](nodes=20, seeds=2)
@@ -37,6 +38,7 @@ def test_new_members_are_known_within_seconds() -> None:
     assert all(row["p50 s"] < 1 for row in result.rows)
 
 
+@pytest.mark.long
 def test_events_reach_all_sooner_than_serfs_model_says() -> None:
     """Fifty members; at half of all datagrams lost the last ones may have to wait."""
     result = SCENARIOS["events"](nodes=50, seeds=1)
@@ -58,6 +60,7 @@ def test_the_cost_of_members_is_measured(monkeypatch: pytest.MonkeyPatch) -> Non
     )
 
 
+@pytest.mark.long
 def test_coordinates_are_measured_on_all_nets() -> None:
     """The result has five topologies with Serf's bounds, and the drift."""
     result = SCENARIOS["coordinates"](seeds=1)
@@ -66,6 +69,7 @@ def test_coordinates_are_measured_on_all_nets() -> None:
     assert 11 == len(result.gates)
 
 
+@pytest.mark.long
 def test_partitions_heal_in_time() -> None:
     """Both kinds heal, before and after tombstones are reaped, at two cluster sizes."""
     result = SCENARIOS["partition"](nodes=16, seeds=1)
@@ -76,6 +80,7 @@ def test_partitions_heal_in_time() -> None:
     ]
 
 
+@pytest.mark.long
 def test_load_does_not_grow_with_the_group() -> None:
     """Each member sends two datagrams per period, with 16 members and with 100."""
     result = SCENARIOS["swim"](nodes=100, seeds=1)
@@ -84,6 +89,7 @@ def test_load_does_not_grow_with_the_group() -> None:
     assert [16, 100] == [row["members"] for row in result.rows]
 
 
+@pytest.mark.long
 def test_slow_members_accuse_the_healthy_under_plain_swim_only() -> None:
     """A small run compares plain SWIM with full Lifeguard."""
     run = Run("SWIM", blocked=6, duration=16.384, interval=0.016, seed=0, nodes=16)
@@ -122,6 +128,7 @@ def test_all_arms_run_the_same_cells() -> None:
     assert probe["FP %, seed 0"] == pytest.approx(probe["FP %"])
 
 
+@pytest.mark.long
 def test_starved_members_are_suspected_and_not_declared_dead() -> None:
     """Suspicions occur where members are starved, and false deaths nowhere else."""
     grid = sys.modules["tests.simulation.gossip.scenarios.grid"]
@@ -133,6 +140,7 @@ def test_starved_members_are_suspected_and_not_declared_dead() -> None:
     assert 0 == deaths
 
 
+@pytest.mark.long
 def test_runs_can_be_shared_by_processes(capsys: pytest.CaptureFixture[str]) -> None:
     """The table is the same."""
     tables = []
@@ -156,6 +164,7 @@ def test_a_measurement_goes_on_where_it_was_stopped(tmp_path: Path) -> None:
     assert [(1, 0.5), (2, 0.5), (3, 0.5)] == asked
 
 
+@pytest.mark.long
 def test_a_result_is_a_table_and_an_object(capsys: pytest.CaptureFixture[str]) -> None:
     """The command prints either; gates that fail make it fail."""
     assert main(["--scenario", "join", "--nodes", "20", "--seeds", "1", "--json"]) == 0
@@ -182,6 +191,7 @@ def test_unsupported_arguments_are_refused(capsys: pytest.CaptureFixture[str]) -
         assert "takes no --processes" in capsys.readouterr().err
 
 
+@pytest.mark.long
 def test_poor_links_between_data_centres_cause_no_false_failures(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -38,6 +38,7 @@ def test_an_application_that_handles_all_events_converges():
     simulate(Presence, outcome=everybody_is_seen, seeds=range(5))
 
 
+@pytest.mark.long
 def test_an_application_that_forgets_an_event_is_found():
     """An application that treats suspects as gone must also handle their recovery."""
 

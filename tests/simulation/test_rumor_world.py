@@ -70,6 +70,7 @@ def test_without_loss_an_event_reaches_every_member() -> None:
     assert [30] * 20 == [len(times) for times in cluster.world.deliveries.times.values()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2, 5, 30])
 def test_no_member_is_suspected_without_a_fault(size: int) -> None:
     """Ten minutes at rest: no suspicion, and two to three datagrams a member and second."""
@@ -82,6 +83,7 @@ def test_no_member_is_suspected_without_a_fault(size: int) -> None:
     assert 1.9 < sent / size / 600 < 2.2
 
 
+@pytest.mark.long
 def test_loss_alone_causes_no_false_failures() -> None:
     """At 5 % loss there are suspicions in ten minutes of 30 members, and no death."""
     cluster = Cluster(30)
@@ -92,6 +94,7 @@ def test_loss_alone_causes_no_false_failures() -> None:
     assert cluster.agree()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [2, 3, 10, 40])
 @pytest.mark.parametrize("loss", [0.0, 0.1])
 def test_a_crash_is_known_to_all_in_time(size: int, loss: float) -> None:
@@ -105,6 +108,7 @@ def test_a_crash_is_known_to_all_in_time(size: int, loss: float) -> None:
     assert took < inf
 
 
+@pytest.mark.long
 def test_a_short_pause_is_forgiven() -> None:
     """A member that was paused for three seconds handles its messages before its timers."""
     for seed in range(5):
@@ -120,6 +124,7 @@ def test_a_short_pause_is_forgiven() -> None:
         assert cluster.agree()
 
 
+@pytest.mark.long
 def test_a_leaving_member_is_not_reported_as_failed() -> None:
     """At 5 % loss all 30 members report a leave, and none a failure."""
     for seed in range(4):
@@ -133,6 +138,7 @@ def test_a_leaving_member_is_not_reported_as_failed() -> None:
         assert 30 == cluster.told[Left, "a7"]
 
 
+@pytest.mark.long
 def test_churn_delays_no_event_and_leaves_nothing_behind() -> None:
     """Under constant churn events spread as fast as at rest, without false failures."""
     cluster = Cluster(30)
@@ -161,6 +167,7 @@ def test_churn_delays_no_event_and_leaves_nothing_behind() -> None:
     assert {0} == {host.core.statistics().backlog for host in world.up() if host.core}
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_send_disturbs_no_other() -> None:
     """Each side declares the other dead once; there is no storm and no other suspicion."""
     cluster = Cluster(12)
@@ -190,6 +197,7 @@ def test_a_crash_does_not_lower_the_local_health_of_others() -> None:
         assert max(scores) <= 1
 
 
+@pytest.mark.long
 def test_a_partition_heals_after_both_sides_declared_each_other_dead() -> None:
     """The cluster merges within two reconnect rounds after the network heals."""
     cluster = Cluster(12)
@@ -203,6 +211,7 @@ def test_a_partition_heals_after_both_sides_declared_each_other_dead() -> None:
     assert took < 4 * cluster.world.config.reconnect_interval
 
 
+@pytest.mark.long
 def test_a_partition_longer_than_tombstones_heals_by_seeds() -> None:
     """A member that has reaped all others still knows its seeds."""
     config = Config(tombstone_time=60)
@@ -216,6 +225,7 @@ def test_a_partition_longer_than_tombstones_heals_by_seeds() -> None:
     assert cluster.world.run_until(cluster.agree, within=60) < inf
 
 
+@pytest.mark.long
 def test_members_that_are_reachable_only_indirectly_stay_alive() -> None:
     """Indirect probes prevent false failures while one link is cut for 15 minutes."""
     cluster = Cluster(8)

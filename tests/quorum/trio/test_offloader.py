@@ -71,6 +71,7 @@ async def snapshot_during_a_command(config):
         return await cluster.replicas["a"].read(lambda state: len(state.items) - SIZE)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
 async def test_a_snapshot_has_no_later_command(forks, monkeypatch, fork):
     """A child has its own copy, and for a thread the commands wait."""
@@ -109,6 +110,7 @@ def refuse():
     raise OSError("no memory")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["refused", "crash", "hang"])
 async def test_a_thread_takes_over_when_the_child_fails(forks, monkeypatch, caplog, fault):
     """A library's fork handler may crash the child or block it. The caller notices nothing."""
@@ -120,6 +122,7 @@ async def test_a_thread_takes_over_when_the_child_fails(forks, monkeypatch, capl
     assert ["fork_failed"] == [each.event for each in caplog.records if each.levelname != "INFO"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fork", [True, False])
 async def test_an_error_of_the_state_reaches_the_caller(forks, fork):
     """It names the field, and is not taken for a failure of the fork."""
@@ -143,12 +146,14 @@ def test_a_process_with_a_native_thread_does_not_fork():
         libc.fclose(file)
 
 
+@pytest.mark.long
 def test_a_child_that_is_killed_gives_an_error():
     """An incomplete snapshot must not be saved."""
     with pytest.raises(ChildLost, match="ended without a result"):
         b"".join(chunks_from_child(crash))
 
 
+@pytest.mark.long
 def test_a_child_holds_no_files_of_its_parent_and_ends_with_its_reader(tmp_path):
     """It would keep ports and the lock of the data directory."""
     reader, writer = os.pipe()

@@ -71,6 +71,7 @@ def test_new_updates_are_marked() -> None:
     assert marks == [{Priority.DEATH}, set()]
 
 
+@pytest.mark.long
 @given(
     st.dictionaries(st.text(max_size=3), st.binary(min_size=1, max_size=40), max_size=60),
     st.integers(40, 200),

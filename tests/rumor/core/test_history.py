@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ def event(clock: int, origin: str = "a", sequence: int = 0) -> UserEvent:
 events = st.builds(event, st.integers(0, 9), st.sampled_from("abc"), st.integers(0, 2))
 
 
+@pytest.mark.long
 @given(st.lists(events, max_size=60), st.integers(1, 8))
 def test_the_history_keeps_the_latest_events_and_detects_duplicates(
     heard: list[UserEvent], count_max: int

@@ -122,6 +122,7 @@ def test_an_answer_of_another_member_is_ignored() -> None:
     assert only(SendReply, bench.step(RequestReceived(2, StreamPing("me"))))
 
 
+@pytest.mark.long
 def test_a_quarter_of_an_hour_without_one_link_is_reported_once_by_each_end() -> None:
     """A and C reach only B. No member flaps, and then the link heals."""
     told: Counter[tuple[str, type[Notification], str]] = Counter()

@@ -6,6 +6,7 @@ import zlib
 from contextlib import AsyncExitStack
 from random import Random
 
+import pytest
 import trio
 import trio.testing
 
@@ -41,6 +42,7 @@ async def boot(*, compression: bool, keyring: Keyring | None) -> int:
         return sum(agent.statistics().bytes_sent for agent in agents)
 
 
+@pytest.mark.long
 async def test_compression_saves_bytes_with_keys_and_without(autojump_clock: Clock) -> None:
     """One of the members does not compress, and is understood."""
     keyring = Keyring(b"k" * 32)

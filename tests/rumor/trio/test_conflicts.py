@@ -27,6 +27,8 @@ from rumor import (
 from rumor.core.messages import Address
 from rumor.trio.memory import MemoryNetwork
 
+pytestmark = pytest.mark.long
+
 Clock = trio.testing.MockClock
 FAST = Config.local()
 FLAPS = (Joined, Suspected, Recovered, Failed, Left)

@@ -78,6 +78,7 @@ async def test_an_event_that_cannot_be_sent_is_refused(
             await a.broadcast("x")
 
 
+@pytest.mark.long
 async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

@@ -177,6 +177,7 @@ async def first_question(events: Any) -> AsyncIterator[Question]:
             return
 
 
+@pytest.mark.long
 async def test_queries_work_over_sockets() -> None:
     """The test uses loopback sockets and real time."""
     async with cluster(4, open_sockets, Config.local()) as agents:

@@ -268,6 +268,7 @@ async def test_a_write_that_is_cancelled_is_made_up_for_at_the_end(
     assert set(read((tmp_path / "n1").read_bytes()).members) == {"n0"}
 
 
+@pytest.mark.long
 async def test_a_disk_that_fails_is_logged_once_and_costs_the_snapshot_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

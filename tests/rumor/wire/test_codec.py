@@ -182,6 +182,7 @@ def test_requests_round_trip(request: Request) -> None:
     assert WIRE.unpack_request(frame[LENGTH_BYTES:]) == request
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(replies)
 def test_replies_round_trip(reply: Reply) -> None:
@@ -214,6 +215,7 @@ def test_arbitrary_bytes_raise_nothing_but_protocol_error(data: bytes) -> None:
     feed(HEAD + b"\x82" + data)
 
 
+@pytest.mark.long
 @given(trees, trees)
 def test_well_formed_nonsense_raises_nothing_but_protocol_error(head: Any, tail: Any) -> None:
     """The input is valid CBOR with another structure."""
