@@ -68,6 +68,10 @@ class Item:
     """Returns whether the result of `read` is what Consul has."""
 
 
+Make: TypeAlias = Callable[[Json], Awaitable[Item | None]]
+"""Returns the item for a row; `None`: it is not copied."""
+
+
 class Omission(NamedTuple):
     """Something that is not copied."""
 
@@ -129,7 +133,7 @@ class Consul:
         checks: dict[str, list[Json]] = {}
         for check in await self._ask("health/state/any"):
             checks.setdefault(check["Node"], []).append(check)
-        kinds = [
+        kinds: list[tuple[str, str, str, Make]] = [
             ("policies", "acl/policies", "Name", self._policy),
             ("roles", "acl/roles", "Name", self._role),
             ("tokens", "acl/tokens", "AccessorID", self._token),
@@ -156,13 +160,7 @@ class Consul:
             self.progress[kind] = min(at + ITEMS_MAX, len(rows)), len(rows)
             yield rows[at : at + ITEMS_MAX]
 
-    async def _convert(
-        self,
-        kind: str,
-        rows: list[Json],
-        label: str,
-        make: Callable[[Json], Awaitable[Item | None]],
-    ) -> list[Item]:
+    async def _convert(self, kind: str, rows: list[Json], label: str, make: Make) -> list[Item]:
         """Return the items for rows; `label` is the field that names a row which is invalid."""
         items = []
         for row in rows:
@@ -207,7 +205,7 @@ class Consul:
                 return [one["KV"] for one in found["Results"]]
         return []
 
-    # Each of the following methods returns the item for a row; `None`: it is not copied.
+    # Rows as items; see `Make`.
 
     async def _key(self, row: Json) -> Item:
         put = PutKey(row["Key"], b64decode(row["Value"] or ""), flags=row["Flags"])

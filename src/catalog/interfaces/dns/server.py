@@ -234,7 +234,9 @@ class DnsServer:
             self._watchdog.add(scope, service)
             try:
                 resolver = await self._resolvers[question.zone.domain].at(datacenter)
-                return resolver and await resolver.find(asked, question.kind, client=client)
+                if resolver is None:
+                    return None
+                return await resolver.find(asked, question.kind, client=client)
             finally:
                 self._watchdog.remove(scope)
         raise Unavailable("no server is alive, or the servers are too slow")
