@@ -16,7 +16,6 @@ from catalog.features.sessions import SESSIONS
 from catalog.shared_reads import SharedReads
 from catalog.store.write import Write
 from catalog.testing import open_cluster
-from catalog.turns import TURNS_PER_ROUND
 
 
 def three_servers():
@@ -68,7 +67,7 @@ async def test_readers_share_a_read_and_take_turns(autojump_clock, work, tokens,
     assert {b"new"} == {reply.value.value for reply in replies}
     assert reads == work.count("read")
     pauses = [len(list(steps)) for idle, steps in groupby(work, "round".__eq__) if not idle]
-    assert max(pauses) <= 8 * TURNS_PER_ROUND
+    assert max(pauses) <= 256
 
 
 async def test_a_reader_confirms_the_leader_before_it_joins_others(autojump_clock):

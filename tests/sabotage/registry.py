@@ -324,6 +324,31 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
+        "tests/catalog/test_shared_reads.py::test_readers_share_a_read_and_take_turns",
+        rows="tests.sabotage.registry",
+    )
+)
+def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
+    """All readers that a change wakes run before Raft sends its next heartbeat."""
+    patch.setattr("catalog.turns.TURNS_PER_ROUND", sys.maxsize)
+
+
+@broken(
+    Named(
+        "tests/catalog/interfaces/http/test_encodings.py::test_cached_responses_equal_uncached_ones",
+        rows="tests.sabotage.registry",
+    )
+)
+def encoding_of_another_value(patch: pytest.MonkeyPatch) -> None:
+    """A response is kept by its URL and token, whatever the read returns."""
+    patch.setattr(
+        "catalog.interfaces.http.encodings.Encodings._find",
+        lambda self, key, _value: self._entries.get(key, (None, None))[1],
+    )
+
+
+@broken(
+    Named(
         "tests/catalog/rpc/test_frames.py::test_tags_are_refused_before_they_are_decoded",
         rows="tests.sabotage.registry",
     )

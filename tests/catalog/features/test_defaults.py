@@ -94,6 +94,7 @@ ReadTree.prefix=
 RegisterCheck.cas=None
 RegisterCheck.service_id=
 RegisterNode.cas=None
+RegisterNode.keep_identity=False
 RegisterNode.update=True
 RegisterService.cas=None
 RegisterService.keep_checks=False

@@ -52,6 +52,8 @@ class RegisterNode(Command[NodeView | None]):
     """Compared with the modify index of the node itself."""
     update: bool = field(default=True, kw_only=True, validator=instance_of(bool))
     """False to leave a node that exists as it is."""
+    keep_identity: bool = field(default=False, kw_only=True, validator=instance_of(bool))
+    """True if a node that exists keeps its role, and its ID unless `node` has one."""
 
     def apply(self, db: Store) -> NodeView | None:
         """See `Command.apply`."""
@@ -75,6 +77,8 @@ class RegisterNode(Command[NodeView | None]):
         """Return the node that is replaced, and the new one with the spelling of its name."""
         node = self.node
         known = db[SERVICE_TABLE].bare_node(node.name)
+        if known is not None and self.keep_identity:
+            node = evolve_unchecked(node, role=known.node.role, id=node.id or known.node.id)
         if known is None or known.node.name == node.name:
             return known, node
         if node.id and known.node.id not in ("", node.id):

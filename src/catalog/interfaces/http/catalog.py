@@ -19,7 +19,7 @@ from catalog.features.services.commands import (
     RegisterService,
 )
 from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
-from catalog.features.services.values import Instance, Node
+from catalog.features.services.values import Instance
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
@@ -48,7 +48,8 @@ async def register(call: Call) -> Response:
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
     if not name or not (fields.text("Address") or skip):
         raise HttpError(400, "Must provide node and address: nothing was registered")
-    steps: list[Command[Any]] = [RegisterNode(await _node(call, fields, name), update=not skip)]
+    new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
+    steps: list[Command[Any]] = [RegisterNode(new, update=not skip, keep_identity=True)]
     if "Service" in fields:
         service = service_of(fields.object("Service"))
         steps.append(RegisterService(name, service, keep_checks=True))
@@ -57,15 +58,6 @@ async def register(call: Call) -> Response:
         RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
     ]
     return call.json(await write(call, Transaction(steps)))
-
-
-async def _node(call: Call, fields: Fields, name: str) -> Node:
-    """Return the node that the body describes, in the role that it has."""
-    new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
-    known = (await call.ask(GetNode(name))).value
-    if known is None:
-        return new
-    return evolve(new, role=known.node.role, id=new.id or known.node.id)
 
 
 async def deregister(call: Call) -> Response:

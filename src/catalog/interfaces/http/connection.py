@@ -7,7 +7,7 @@ nothing, or half a request, or that stops reading its response, is disconnected.
 from __future__ import annotations
 
 import logging
-import os
+import socket
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -34,6 +34,8 @@ SEND_SECONDS_MAX: Final = 30.0
 RECEIVE_BYTES: Final = 64 * 1024
 SEND_BYTES: Final = 512 * 1024
 """Bytes that are sent in one turn."""
+COPY_BYTES_MAX: Final = 16 * 1024
+"""A body up to this size is sent together with the head. Slow readers share a larger one."""
 REST_BYTES_MAX: Final = 64 * 1024
 REST_SECONDS: Final = 1.0
 """Limits for the rest of a body that the app did not read. Beyond them the connection ends."""
@@ -47,16 +49,17 @@ class DirectStream(trio.abc.Stream):
     """A socket that takes turns, and that switches tasks only if it has to wait."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self._stream = stream
-        self._fd = stream.socket.fileno()
+        """Take over the socket of a stream."""
+        self.socket = socket.socket(fileno=stream.socket.detach())
+        self.socket.setblocking(False)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         """See `trio.abc.ReceiveStream`."""
         while True:
-            await trio.lowlevel.wait_readable(self._fd)
+            await trio.lowlevel.wait_readable(self.socket)
             await take_turn()
             try:
-                return os.read(self._fd, max_bytes or RECEIVE_BYTES)
+                return self.socket.recv(max_bytes or RECEIVE_BYTES)
             except BlockingIOError:
                 continue
             except OSError as error:
@@ -66,7 +69,7 @@ class DirectStream(trio.abc.Stream):
         """See `trio.abc.SendStream`."""
         while data:
             try:
-                sent = os.write(self._fd, data)
+                sent = self.socket.send(data)
                 data = b"" if sent == len(data) else memoryview(data)[sent:]
             except BlockingIOError:
                 await self.wait_send_all_might_not_block()
@@ -76,7 +79,7 @@ class DirectStream(trio.abc.Stream):
     async def wait_send_all_might_not_block(self) -> None:
         """See `trio.abc.SendStream`; the stream breaks after `SEND_SECONDS_MAX`."""
         with trio.move_on_after(SEND_SECONDS_MAX) as waiting:
-            await trio.lowlevel.wait_writable(self._fd)
+            await trio.lowlevel.wait_writable(self.socket)
         if waiting.cancelled_caught:
             log.info("http: a client does not read its response; its connection is closed")
             raise trio.BrokenResourceError
@@ -84,11 +87,17 @@ class DirectStream(trio.abc.Stream):
 
     async def aclose(self) -> None:
         """Close after the client has: unread bytes cause a reset, which can destroy a response."""
-        async with self._stream:
-            with trio.move_on_after(REST_SECONDS), suppress(trio.BrokenResourceError):
-                await self._stream.send_eof()
-                while await self.receive_some():
-                    pass
+        with trio.move_on_after(REST_SECONDS), suppress(trio.BrokenResourceError, OSError):
+            self.socket.shutdown(socket.SHUT_WR)
+            while await self.receive_some():
+                pass
+        self.close()
+
+    def close(self) -> None:
+        """Close at once."""
+        if self.socket.fileno() >= 0:
+            trio.lowlevel.notify_closing(self.socket)
+            self.socket.close()
 
 
 class Connection:
@@ -114,7 +123,10 @@ class Connection:
         parser = self._parser
         with self._life:
             while await self._next_request():
-                await self._app(self._scope_of(self._request), self._receive, self._send)
+                try:
+                    await self._app(self._scope_of(self._request), self._receive, self._send)
+                except Exception:
+                    log.exception("http: a request failed because of a bug")
                 if not (self._finished and self._request.keep_alive):
                     break
             if parser.error is not None and not self._started:
@@ -192,10 +204,13 @@ class Connection:
         elif self._chunked:
             body = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
             body += b"" if more else b"0\r\n\r\n"
-        await self._write(head + body[:SEND_BYTES])
-        for start in range(SEND_BYTES, len(body), SEND_BYTES):
-            await take_turn()
-            await self._write(body[start : start + SEND_BYTES])
+        if len(body) <= COPY_BYTES_MAX:
+            await self._write(head + body)
+        else:
+            await self._write(head)
+            for start in range(0, len(body), SEND_BYTES):
+                await take_turn()
+                await self._write(memoryview(body)[start : start + SEND_BYTES])
         self._finished = not more
         if more:
             await trio.lowlevel.checkpoint()
@@ -231,7 +246,7 @@ class Connection:
         else:
             self._head = head + b"\r\n\r\n"
 
-    async def _write(self, data: bytes) -> None:
+    async def _write(self, data: bytes | memoryview) -> None:
         try:
             await self._stream.send_all(data)
         except trio.BrokenResourceError:

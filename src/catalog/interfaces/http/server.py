@@ -29,7 +29,6 @@ from catalog.interfaces.http.unix_socket import open_unix_listener
 from quorumkit.addresses import Address, format_address
 from quorumkit.certificates import Certificates
 from quorumkit.listeners import open_tcp_listeners, plain_host
-from quorumkit.system import direct_socket
 
 log = logging.getLogger("catalog")
 
@@ -73,13 +72,13 @@ class HttpServer:
         CALLER_ADDRESS.set(client)
         self._clients[client] += 1
         self._connections += 1
+        scope = {
+            "scheme": "http" if tls is None else "https",
+            "client": None if client == LOCAL else peer[:2],
+            "server": None if client == LOCAL else stream.socket.getsockname()[:2],
+        }
+        direct = DirectStream(stream)
         try:
-            direct = DirectStream(stream) if direct_socket(stream) else stream
-            scope = {
-                "scheme": "http" if tls is None else "https",
-                "client": None if client == LOCAL else peer[:2],
-                "server": None if client == LOCAL else stream.socket.getsockname()[:2],
-            }
             ready = direct if tls is None else await _secured(direct, tls)
             await Connection(self._app, ready, scope).run()
             await direct.aclose()
@@ -95,7 +94,7 @@ class HttpServer:
             self._clients[client] -= 1
             if not self._clients[client]:
                 del self._clients[client]
-            await trio.aclose_forcefully(stream)
+            direct.close()
 
 
 async def _secured(stream: trio.abc.Stream, tls: Certificates) -> trio.abc.Stream:

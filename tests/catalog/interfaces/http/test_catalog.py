@@ -7,6 +7,7 @@ from uuid import UUID
 import pytest
 import trio
 
+from catalog.features.services.queries import GetNode
 from catalog.features.services.reconcile import SERVERS
 
 CATALOG_SERVICE = {
@@ -139,13 +140,17 @@ async def test_deregistration_removes_a_check_a_service_or_the_node(web):
     assert ["n1"] == [one["Node"] for one in (await web.get("catalog/nodes")).json()]
 
 
-async def test_an_agents_node_keeps_its_role(web):
-    """A server stays a server if its node is registered again."""
+async def test_an_agents_node_keeps_its_role(agent, web):
+    """A server stays a server, with its ID, if its node is registered again."""
+    while (before := await agent.ask(GetNode("n1"))).value is None:
+        await agent.ask(GetNode("n1", after=before.index))
     await register(web, Node="n1", Address="127.0.0.1", NodeMeta={"k": "v"})
 
     found = (await web.get("catalog/nodes?filter=Meta.k==v")).json()
 
     assert ["n1"] == [one["Node"] for one in found]
+    node = (await agent.ask(GetNode("n1"))).value.node
+    assert (before.value.node.role, before.value.node.id) == (node.role, node.id)
 
 
 async def test_there_is_one_data_centre_and_no_service_mesh(web):
