@@ -204,13 +204,16 @@ async def read_bytes(
         HttpError: it is larger than `limit` bytes, or did not arrive within `seconds`.
 
     """
+    too_large = f"{what} too large, max size: {limit} bytes"
+    if int(request.headers.get("content-length", 0)) > limit:
+        raise HttpError(413, too_large)
     parts, size = [], 0
     with trio.move_on_after(seconds):
         async with aclosing(request.stream()) as stream:
             async for part in stream:
                 size += len(part)
                 if size > limit:
-                    raise HttpError(413, f"{what} too large, max size: {limit} bytes")
+                    raise HttpError(413, too_large)
                 parts.append(part)
         return b"".join(parts)
     raise HttpError(408, f"{what} not complete after {seconds:g} s")
