@@ -7,6 +7,7 @@ import pytest
 
 from catalog import open_catalog
 from catalog.config.agent import AgentConfig
+from catalog.features.services.queries import GetNode
 from catalog.interfaces.http.app import build_app
 from catalog.interfaces.http.endpoint import Site
 from quorum import Config
@@ -14,7 +15,7 @@ from quorum import Config
 
 @pytest.fixture
 async def agent():
-    """A server that is the leader."""
+    """A server that is the leader, and has put its node into the catalog."""
     config = AgentConfig(
         "n1",
         server=True,
@@ -24,6 +25,8 @@ async def agent():
     )
     async with open_catalog(config) as agent:
         await agent.wait_leader()
+        while (found := await agent.ask(GetNode("n1"))).value is None:
+            await agent.ask(GetNode("n1", after=found.index))
         yield agent
 
 

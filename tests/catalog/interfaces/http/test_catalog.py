@@ -142,8 +142,7 @@ async def test_deregistration_removes_a_check_a_service_or_the_node(web):
 
 async def test_an_agents_node_keeps_its_role(agent, web):
     """A server stays a server, with its ID, if its node is registered again."""
-    while (before := await agent.ask(GetNode("n1"))).value is None:
-        await agent.ask(GetNode("n1", after=before.index))
+    before = await agent.ask(GetNode("n1"))
     await register(web, Node="n1", Address="127.0.0.1", NodeMeta={"k": "v"})
 
     found = (await web.get("catalog/nodes?filter=Meta.k==v")).json()
