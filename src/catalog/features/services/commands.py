@@ -81,8 +81,8 @@ class RegisterNode(Command[NodeView | None]):
             node = evolve_unchecked(node, role=known.node.role, id=node.id or known.node.id)
         if known is None or known.node.name == node.name:
             return known, node
-        if node.id and known.node.id not in ("", node.id):
-            return None, node  # two agents, whose names differ only in case
+        if node.id and (node.id != known.node.id or known.health is not None):
+            return None, node  # it may be an agent's, which needs the spelling that gossip has
         return known, evolve_unchecked(node, name=known.node.name)
 
 
@@ -103,8 +103,9 @@ class DeregisterNode(Command[None]):
             raise _nothing_to_compare(f"node {self.node!r}")
 
     def needs(self, db: Store) -> Iterable[Need]:
-        """See `Command.needs`."""
-        return _needs_on(db, self.node, NODE)
+        """Need each spelling: after the removal, commands with this name reach another one."""
+        names = db[SERVICE_TABLE].node_names.all(self.node) or [self.node]
+        return [Need("node", WRITE, name) for name in names]
 
 
 @frozen
@@ -130,7 +131,7 @@ class RegisterService(Command[Instance | None]):
     def apply(self, db: Store) -> Instance | None:
         """See `Command.apply`."""
         record, service, index = require_node(db, self.node), self.service, db.applied
-        if record.is_external and (known_id := record.service_ids.of(service.id)) != service.id:
+        if (known_id := record.service_to_change(service.id)) != service.id:
             service = evolve_unchecked(service, id=known_id)
         old = new = record.instances.get(service.id)
         check_cas(self.cas, old and old.service, _SERVICE, service.id, self.node)
@@ -166,10 +167,9 @@ class DeregisterService(Command[None]):
 
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
-        table = db[SERVICE_TABLE]
-        if (old := table.instance(self.node, self.service_id)) is not None:
+        if (old := _instance(db, self.node, self.service_id)) is not None:
             check_cas(self.cas, old.service, _SERVICE, self.service_id, self.node)
-            table.remove(old)
+            db[SERVICE_TABLE].remove(old)
         elif self.cas is not None:
             raise _nothing_to_compare(_SERVICE % (self.service_id, self.node))
 
@@ -215,11 +215,11 @@ class RegisterCheck(Command[NodeCheck | None]):
     def apply(self, db: Store) -> NodeCheck | None:
         """See `Command.apply`."""
         record, check = require_node(db, self.node), self.check
-        owner = record.service_ids.of(self.service_id)
+        owner = record.service_to_change(self.service_id)
         if owner != NODE and owner not in record.instances:
             raise unknown_service(self.service_id, self.node)
-        if record.is_external:
-            check = evolve_unchecked(check, id=record.check_ids.of(check.id))
+        if (known_id := record.check_to_change(check.id)) != check.id:
+            check = evolve_unchecked(check, id=known_id)
         _put_check(db, record, owner, check, self.cas)
         return record.check(check.id) if db.in_transaction else None
 
@@ -256,7 +256,7 @@ class DeregisterCheck(Command[None]):
         record = table.find(self.node)
         if (
             record is not None
-            and (old := record.state(record.check_ids.of(self.check_id))) is not None
+            and (old := record.state(record.check_to_change(self.check_id))) is not None
         ):
             check_cas(self.cas, old, _CHECK, self.check_id, self.node)
             table.set_check(record, record.owners[old.id], old.id, None)
@@ -280,7 +280,7 @@ class SetCheck(Command[None]):
     def apply(self, db: Store) -> None:
         """See `Command.apply`."""
         record = require_node(db, self.node)
-        old = record.state(record.check_ids.of(self.check_id))
+        old = record.state(record.check_to_change(self.check_id))
         if old is None:
             raise unknown_check(self.check_id, self.node)
         if old.status is not self.status or old.output != self.output:
@@ -409,7 +409,7 @@ def _nothing_to_compare(what: str) -> Refuse:
 
 def _require_free(record: NodeRecord, check_id: str, owner: str) -> None:
     """Refuse a check whose ID is in use elsewhere on the node."""
-    other = record.owners.get(check_id, owner)
+    other = record.owners.get(record.check_to_change(check_id), owner)
     if other != owner:
         whose = f"service {other!r}" if other else "the node itself"
         raise Refuse(
@@ -469,14 +469,21 @@ def _needs_on(db: Store, node: str, name: str | None, *, remove: bool = False) -
     return needs_to_change(db[SERVICE_TABLE].node_names.of(node), name, remove=remove)
 
 
+def _instance(db: Store, node: str, service_id: str) -> Instance | None:
+    """Return the instance that a write concerns."""
+    record = db[SERVICE_TABLE].find(node)
+    return None if record is None else record.instances.get(record.service_to_change(service_id))
+
+
 def _service_name(db: Store, node: str, service_id: str) -> str | None:
-    instance = db[SERVICE_TABLE].instance(node, service_id)
+    instance = _instance(db, node, service_id)
     return None if instance is None else instance.service.name
 
 
 def _owner_name(db: Store, node: str, check_id: str) -> str | None:
     """Return the name of a check's service; empty: it is the node's; `None`: it is unknown."""
-    check = db[SERVICE_TABLE].check(node, check_id)
+    record = db[SERVICE_TABLE].find(node)
+    check = None if record is None else record.check(record.check_to_change(check_id))
     if check is None:
         return None
     return NODE if check.service is None else check.service.name

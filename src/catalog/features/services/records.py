@@ -36,6 +36,18 @@ class NodeRecord:
         """True for a node without an agent. Only agents may have IDs that differ in case alone."""
         return self.view.health is None
 
+    def service_to_change(self, service_id: str) -> str:
+        """Return the ID of the service that a write concerns.
+
+        Where IDs may differ in case alone, only the exact one counts. Otherwise a write that
+        follows a removal would reach another service, for which its sender has no permission.
+        """
+        return self.service_ids.of(service_id) if self.is_external else service_id
+
+    def check_to_change(self, check_id: str) -> str:
+        """Return the ID of the check that a write concerns; see `service_to_change`."""
+        return self.check_ids.of(check_id) if self.is_external else check_id
+
     def joined(self) -> NodeView:
         """Return the node with its instances."""
         instances = tuple(self.instances[key] for key in sorted(self.instances))

@@ -24,6 +24,11 @@ class Spellings:
         lower = key.lower()
         return lower if lower in self._keys else min(self._with_capitals.get(lower, (key,)))
 
+    def all(self, key: str) -> list[str]:
+        """Return every stored spelling of a key, sorted."""
+        lower = key.lower()
+        return sorted(self._with_capitals.get(lower, ())) + [lower] * (lower in self._keys)
+
     def add(self, key: str) -> None:
         """Note that a key was stored."""
         if (lower := key.lower()) != key:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import pytest
+
+from catalog import MemberHealth
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import (
     DeregisterNode,
+    DeregisterService,
     RegisterNode,
     RegisterService,
     SetNodeHealth,
 )
+from catalog.features.services.reconcile import MemberView, reconcile
 from catalog.features.services.values import Node, Service
 from tests.catalog.stores import Registry, tables_of, undone, write
 
@@ -35,3 +40,33 @@ def test_other_spellings_are_found_after_an_undo_and_in_a_snapshot() -> None:
 
     assert [("Host", "Web")] == [one.key for one in copy.lookup("web").instances]
     assert tables_of(registry) == tables_of(copy)
+
+
+def test_a_repeated_removal_spares_the_other_service_of_an_agent() -> None:
+    """An agent repeats a command whose answer was lost."""
+    registry = Registry()
+    write(registry, RegisterNode(Node("n", "")), SetNodeHealth("n", Status.PASSING))
+    write(registry, *(RegisterService("n", Service(name)) for name in ("Web", "web")))
+    for _ in range(2):
+        write(registry, DeregisterService("n", "web"))
+
+    assert [("n", "Web")] == [one.key for one in registry.lookup("web").instances]
+
+
+@pytest.mark.parametrize("was_agent", [True, False])
+def test_an_agent_gets_a_node_with_its_own_spelling(was_agent: bool) -> None:
+    """The leader has nothing more to write then, also while gossip remembers an earlier name."""
+    registry, old = Registry(), Node("Host", "", id="1" if was_agent else "")
+    members = {"host": MemberView(Node("host", "", id="1"))}
+    write(registry, RegisterNode(old))
+    if was_agent:
+        write(registry, SetNodeHealth("Host", Status.PASSING))
+        members["Host"] = MemberView(old, MemberHealth.FAILED)
+
+    def commands():
+        return reconcile({one.node.name: one for one in registry.nodes()}, members, leader="s")
+
+    write(registry, *commands())
+
+    assert () == commands()
+    assert ["Host", "host"] == [one.node.name for one in registry.nodes()]

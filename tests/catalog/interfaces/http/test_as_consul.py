@@ -203,7 +203,8 @@ async def test_an_agent_adds_tagged_addresses_to_a_service_with_an_ip_address(we
 
 async def test_a_long_lock_delay_is_accepted(web):
     """It lasts for 60 seconds."""
-    await put(web, "session/create", {"LockDelay": "90s"})
+    await register(web)
+    await put(web, "session/create", {"Node": "Host1", "Checks": [], "LockDelay": "90s"})
 
 
 async def test_intentions_have_ids(web):
