@@ -32,9 +32,9 @@ def files(tmp_path, monkeypatch):
         Path(name).write_text(code)
 
 
-def run(*words, **variables):
-    line = [sys.executable, "-W", "error", *words]
-    return subprocess.check_output(line, text=True, timeout=120, env=os.environ | variables)
+def run(*words, stderr=None, **variables):
+    line, env = [sys.executable, "-W", "error", *words], os.environ | variables
+    return subprocess.check_output(line, text=True, timeout=120, env=env, stderr=stderr)
 
 
 @contextmanager
@@ -125,7 +125,10 @@ trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
 
 @pytest.mark.long
 def test_a_consumer_calls_a_provider():
-    """Both find their agent in the environment. The README has the same two programs."""
+    """Both find their agent in the environment. The README has the same two programs.
+
+    The consumer never closes its `Balancers`, and still exits without a warning.
+    """
     readme = blocks((DOCS.parent / "README.md").read_text(), "example")
     assert all(readme[name] == CALLING[name] for name in ("provider", "consumer"))
     (port,) = free_ports(1)
@@ -136,4 +139,8 @@ def test_a_consumer_calls_a_provider():
     ):
         wait_until(lambda: agent.lookup("web").instances)
 
-        assert "hello\n" == run("-c", CALLING["consumer"], CATALOG_AGENT=agent.address)
+        printed = run(
+            "-c", CALLING["consumer"], stderr=subprocess.STDOUT, CATALOG_AGENT=agent.address
+        )
+
+    assert "hello\n" == printed

@@ -69,7 +69,10 @@ async def restore(
         order = begin_recovery(found, getattr(storage, "node", None), members, first_index)
         try:
             if (await storage.load()).entries.last:
-                raise StorageError("the storage has data, which was not touched: use an empty one")
+                raise StorageError(
+                    "the storage has data, which was not touched: use an empty one, or move the "
+                    "old data directory away"
+                )
             incoming = await storage.receive_snapshot(mark)
             try:
                 for offset in range(0, data.size, CHUNK_BYTES):

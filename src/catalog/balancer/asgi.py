@@ -188,7 +188,12 @@ async def _wait_listening(host: str, port: int) -> None:
     """Wait until the port accepts connections. Servers open it only after the startup."""
     for polls in count(1):
         if polls == PORT_POLLS_SILENT:
-            log.warning("not registered yet: nothing listens at %s, port %s", host, port)
+            log.warning(
+                "not registered yet: nothing listens at %s, port %s. Let the server listen there, "
+                "or give the service the address and the port at which consumers reach it",
+                host,
+                port,
+            )
         with suppress(OSError), trio.move_on_after(1.0):
             await (await trio.open_tcp_stream(host, port)).aclose()
             return

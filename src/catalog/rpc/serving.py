@@ -61,7 +61,7 @@ CACHED_BYTES_MAX = 128
 """Heartbeats and lookups repeat, so requests up to this size are decoded and validated once."""
 TLS_REQUIRED = (
     "the agent requires TLS: give the command --config, or --tls-ca, --tls-cert and --tls-key; "
-    "give connect() trust=Trust(ca, cert, key)"
+    "give connect(), Balancers or Registered trust=Trust(ca, cert, key)"
 )
 HELLO_BYTES_MAX = 1024
 """Size of the handshake of a caller that should use TLS and does not."""
