@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import groupby
+from typing import Any
 
 import pytest
 import trio
@@ -35,7 +36,7 @@ def work(monkeypatch) -> list[str]:
     return done
 
 
-async def wake(node, queries, work) -> list[Reply[object]]:
+async def wake(node, queries, work) -> list[Reply[Any]]:
     """Let queries wait for the key `a`, and change it; `work` gets what happens from then on."""
     replies = []
 
