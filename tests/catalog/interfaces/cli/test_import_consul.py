@@ -56,7 +56,7 @@ def root(node):
 def run(answers, root, capsys):
     """Run an import; return its report."""
 
-    async def run(*, dry_run: bool = False) -> dict:
+    async def run(*, dry_run: bool = False):
         async with httpx.AsyncClient(base_url="http://consul", verify=False) as http:
             consul = Consul(http)
             await consul.check_token()

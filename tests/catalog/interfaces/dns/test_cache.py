@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from random import Random
+from unittest.mock import Mock
 
 import dns.message
 import pytest
@@ -14,7 +15,6 @@ from dns.rcode import Rcode
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-import catalog.interfaces.dns.server
 from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.config.access import AccessConfig
@@ -25,6 +25,7 @@ from catalog.features.services.commands import DeregisterService, RegisterNode, 
 from catalog.features.services.values import Node
 from catalog.interfaces.dns.cache import Cache
 from catalog.interfaces.dns.datagrams import Query
+from catalog.interfaces.dns.records import encode
 from catalog.interfaces.dns.server import DATAGRAMS_MAX, DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.testing import open_cluster
@@ -48,9 +49,9 @@ def wire(name: str = "web.service.consul", kind: str = "A", id: int = 1) -> byte
     return dns.message.make_query(name, kind, id=id).to_wire()
 
 
-async def content(server: DnsServer, query: bytes, client: str = "") -> tuple:
+async def content(server: DnsServer, query: bytes, client: str = ""):
     """Return all of a response but the order of its records and the time in its SOA record."""
-    found = dns.message.from_wire(await server.respond(query, client=client))
+    found = dns.message.from_wire(await server.respond(query, client=client) or b"")
     records = sorted("\n".join(map(str, found.answer + found.additional)).splitlines())
     return found.rcode(), found.id, found.flags, found.question, records, len(found.authority)
 
@@ -90,7 +91,7 @@ changes = st.one_of(
     st.builds(RegisterService, st.just("db"), services),
     st.builds(DeregisterService, st.just("db"), st.sampled_from("ab")),
     st.builds(RegisterNode, st.sampled_from([Node("db", "10.1.0.1"), Node("db", "10.1.0.2")])),
-    st.sampled_from([SetToken(READER), DeleteToken(READER.accessor)]).map(ChangeAccess),
+    st.sampled_from([ChangeAccess(SetToken(READER)), ChangeAccess(DeleteToken(READER.accessor))]),
 )
 
 
@@ -124,21 +125,17 @@ async def test_a_response_is_encoded_once_per_change_and_still_shuffled(
     autojump_clock, cluster, monkeypatch
 ):
     """Each client keeps its own selection, and any of those records may come first."""
-    encode, encoded = catalog.interfaces.dns.server.encode, []
-    monkeypatch.setattr(
-        catalog.interfaces.dns.server,
-        "encode",
-        lambda *args, **more: encoded.append(args) or encode(*args, **more),
-    )
+    counted = Mock(wraps=encode)
+    monkeypatch.setattr("catalog.interfaces.dns.server.encode", counted)
     server = server_of(ScopedCatalog(cluster.nodes["s1"]))
     responses = [await server.respond(wire(kind="SRV", id=number)) for number in range(100)]
-    answers = [list(dns.message.from_wire(one).answer[0]) for one in responses]
+    answers = [list(dns.message.from_wire(one or b"").answer[0]) for one in responses]
 
-    assert 1 == len(encoded)
+    assert 1 == counted.call_count
     assert {one[0] for one in answers} == set(answers[0])
     await cluster.nodes["s1"].do(DeregisterService("db", "web0"))
     await server.respond(wire(kind="SRV"))
-    assert 2 == len(encoded)
+    assert 2 == counted.call_count
     assert await content(server, wire(), "10.9.0.1") != await content(server, wire(), "10.9.0.2")
 
 
