@@ -71,7 +71,7 @@ from catalog.features.history.requests import (
 )
 from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
 from catalog.features.kv.commands import PutKey
-from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.values import KeyValue
 from catalog.features.local.requests import (
     Deregister,
@@ -170,6 +170,7 @@ EXAMPLES = [
     (Get("k", max_stale=5), Reply(None, 3)),
     (Keys("k", separator="/"), Reply(("k1", "k2"), 3)),
     (Items("k"), Reply((KEY,), 3)),
+    (IsDelayed("k"), Reply(True, 3)),
     (Sessions("n"), Reply((SESSION,), 3)),
     (GetSession("s"), Reply(SESSION, 3)),
     (Queries(), Reply((QUERY,), 3)),

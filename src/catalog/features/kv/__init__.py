@@ -18,7 +18,7 @@ from catalog.features.kv.commands import (
     Release,
 )
 from catalog.features.kv.delays import LOCK_DELAYS
-from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import FencingToken, KeyChange, KeyValue
 
@@ -36,7 +36,7 @@ KV: Final[Feature] = Feature(
         ExpectHolder,
         ExpectAbsent,
     ],
-    queries=[Get, Keys, Items],
+    queries=[Get, IsDelayed, Keys, Items],
 )
 
 __all__ = [

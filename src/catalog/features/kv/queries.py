@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from catalog import FILTERED, READ, Query, need, request
+from catalog import FILTERED, READ, WRITE, Query, need, request
+from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue, check_key
 from catalog.limits import check_text
@@ -25,6 +26,18 @@ class Get(Query[KeyValue | None]):
     def run(self, db: Store) -> KeyValue | None:
         """See `Query.run`."""
         return db[KEY_TABLE].get(self.key)
+
+
+@request(needs=need("key", WRITE, "key"))
+@frozen
+class IsDelayed(Query[bool]):
+    """Return true during the lock delay of a key."""
+
+    key: str = field(validator=check_key)
+
+    def run(self, db: Store) -> bool:
+        """See `Query.run`."""
+        return bool(db[LOCK_DELAYS].remaining_ms(self.key))
 
 
 @request(needs=FILTERED)

@@ -18,7 +18,7 @@ from catalog.features.kv.commands import (
     PutKey,
     Release,
 )
-from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.values import VALUE_BYTES_MAX
 from catalog.features.sessions.table import UNKNOWN_SESSION
 from catalog.interfaces.http.bodies import read_bytes
@@ -88,6 +88,8 @@ async def put(call: Call) -> Response:
         return call.json(await write(call, command, no=NO))
     except Refused as refused:
         if refused.applied.refusal == UNKNOWN_SESSION:  # clients look for Consul's words
+            if given == ["acquire"] and (await call.ask(IsDelayed(key))).value:
+                return call.json(False)  # Consul looks at the lock delay first
             raise HttpError(500, f'invalid session "{call.text(given[0])}"') from None
         raise
 

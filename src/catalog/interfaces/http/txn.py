@@ -17,6 +17,7 @@ from starlette.responses import Response
 
 from catalog import BATCH_COMMANDS_MAX, Applied, Command, Transaction
 from catalog.features.kv.commands import (
+    LOCK_DELAYED,
     UNKNOWN_KEY,
     Acquire,
     DeleteKey,
@@ -106,8 +107,10 @@ def _errors(
     steps: list[Command[Any]], applied: Applied, invalid: Mapping[int, str]
 ) -> list[to_json.Json]:
     found = []
+    delayed = any(part.refusal == LOCK_DELAYED for part in applied.parts)
     for at, part in enumerate(applied.parts):
-        if part.ok:
+        # Consul looks at lock delays first, and then tries no operation.
+        if part.ok or (delayed and part.refusal != LOCK_DELAYED and at not in invalid):
             continue
         step, text = steps[at], invalid.get(at, part.detail)
         if part.refusal == UNKNOWN_KEY and isinstance(step, ReadKey):

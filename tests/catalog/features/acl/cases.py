@@ -67,7 +67,7 @@ from catalog.features.kv.commands import (
     ReadTree,
     Release,
 )
-from catalog.features.kv.queries import Get, Items, Keys
+from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
@@ -220,6 +220,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
         Authorize(()), History(), InstancesAt(2**42), Overview(), LockHolders(),
     ],
     "key:read:ka": [Get("ka"), Get("ka", after=1)],
+    "key:write:ka": [IsDelayed("ka")],
     "key:read:ka*": [Watch("keys", "prefix", "ka", None),
                      WatchMany("a", 1, ((1, Watch("keys", "prefix", "ka", None)),))],
     "service:read:sv-a node:read:*": [Watch("services", "service", "sv-a"),
@@ -250,6 +251,7 @@ REQUESTS: dict[str, list[Request[Any]]] = {
                   RestoreChunk("x", 5, b"")],
 }  # fmt: skip
 
+INTENTION = '{"SourceName":"web","DestinationName":"db","Action":"deny"}'
 PAIR = "?source=web&destination=db"
 KEY = '{"Key":"AAAAAAAAAAAAAAAAAAAAAA=="}'
 ENDPOINTS = {
@@ -266,7 +268,8 @@ ENDPOINTS = {
         POST acl/login; POST internal/acl/authorize []; GET connect/intentions;
         GET overview; GET history; GET history/instances?at=2100-01-01T00:00:00Z; GET locks;
         GET instances; GET instances?service=sv-a;
-        GET connect/intentions/match?by=source&name=web;
+        GET connect/intentions/match?by=source&name=web; GET connect/intentions/{ID};
+        PUT connect/intentions/{ID} {INTENTION}; DELETE connect/intentions/{ID};
         PUT txn [{{"KV":{{"Verb":"get-tree","Key":"k"}}}}]""",
     "key:read:ka": "GET kv/ka; GET kv/ka?raw&stale",
     "key:write:ka": f"""PUT kv/ka; PUT kv/ka?acquire={ID}; DELETE kv/ka;
@@ -275,7 +278,8 @@ ENDPOINTS = {
     "key:read:intentions/db/web": f"""GET connect/intentions/exact{PAIR};
         GET connect/intentions/check{PAIR}""",
     "key:write:intentions/db/web": f"""PUT connect/intentions/exact{PAIR} {{"Action":"deny"}};
-        DELETE connect/intentions/exact{PAIR}""",
+        DELETE connect/intentions/exact{PAIR};
+        POST connect/intentions {INTENTION}""",
     "session:write:n1": "PUT session/create",
     "session:write:node-x": f"PUT session/renew/{ID}; PUT session/destroy/{ID}",
     "node:write:node-x": """PUT catalog/register {"Node":"node-x","Address":"10.8.0.1"};

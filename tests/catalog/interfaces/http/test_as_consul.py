@@ -207,6 +207,20 @@ async def test_a_long_lock_delay_is_accepted(web):
     await put(web, "session/create", {"Node": "Host1", "Checks": [], "LockDelay": "90s"})
 
 
+async def test_a_lock_delay_counts_before_other_errors(web):
+    """Only for other keys the session is an error."""
+    session = (await put(web, "session/create")).json()["ID"]
+    await put(web, f"kv/a?acquire={session}")
+    await put(web, f"session/destroy/{session}")
+
+    assert (await put(web, f"kv/a?acquire={session}")).json() is False
+    assert 500 == (await web.put(f"kv/b?acquire={session}")).status_code
+    other = (await put(web, "session/create")).json()["ID"]
+    steps = [{"Verb": "get", "Key": "b"}, {"Verb": "lock", "Key": "a", "Session": other}]
+    answer = await web.put("txn", json=[{"KV": one} for one in steps])
+    assert [1] == [one["OpIndex"] for one in answer.json()["Errors"]]
+
+
 async def test_intentions_have_ids(web):
     """Older clients create, read, change and delete them so."""
     body = {"SourceName": "a", "DestinationName": "b", "Action": "allow"}
