@@ -50,7 +50,7 @@ def test_each_kind_of_message_has_a_sample():
     assert set(KINDS) == set(map(type, [*gossip, *messages.PUSH.records]))
 
 
-async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, autojump_clock):
+async def test_a_replica_continues_from_a_snapshot_and_a_journal(release):
     """The first sale is in the snapshot, the second one in the journal."""
     assert [*release.glob("quorum/snapshot-*")]
     async with open_shop(release) as shop:

@@ -175,8 +175,9 @@ async def test_an_older_release_stops_at_an_unknown_command(autojump_clock):
 
     async def serve(name, state):
         storage = MemoryStorage(members=Members(voters=names))
+        link, patient = network.link(name), Config(election_timeout=2.0)  # so that ann leads first
         with pytest.raises(MachineTooOld) as caught:
-            async with open_replica(name, state, storage=storage, links=network.link(name)):
+            async with open_replica(name, state, storage=storage, links=link, config=patient):
                 await trio.sleep_forever()
         errors.append(str(caught.value))
 

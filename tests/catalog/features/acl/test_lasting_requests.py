@@ -62,7 +62,7 @@ async def change(root, command) -> None:
 
 
 @REVOCATIONS
-async def test_no_wait_returns_a_change_after_a_revocation(root, revocation):
+async def test_no_wait_returns_a_change_after_a_revocation(autojump_clock, root, revocation):
     """Each one fails, or its result is empty."""
     user, results = root.with_token(TOKEN.secret), []
     await root.register(Service("web", replication="gossip"))
@@ -95,7 +95,7 @@ async def test_no_wait_returns_a_change_after_a_revocation(root, revocation):
 
 
 @REVOCATIONS
-async def test_the_log_stream_ends_with_its_permission(root, revocation, nursery):
+async def test_the_log_stream_ends_with_its_permission(autojump_clock, root, revocation, nursery):
     """It has no line from after that."""
 
     async def revoke() -> None:
@@ -116,7 +116,7 @@ async def test_the_log_stream_ends_with_its_permission(root, revocation, nursery
 
 
 @REVOCATIONS
-async def test_an_idle_subscription_learns_of_a_revocation(root, revocation):
+async def test_an_idle_subscription_learns_of_a_revocation(autojump_clock, root, revocation):
     """It does not go on to claim that its copy is current."""
     await root.register(Service("db"))
     async with root.with_token(TOKEN.secret).subscribe("db") as db:
@@ -126,13 +126,13 @@ async def test_an_idle_subscription_learns_of_a_revocation(root, revocation):
             await anext(db)
 
 
-async def test_the_later_of_two_tokens_counts(root):
+async def test_the_later_of_two_tokens_counts(autojump_clock, root):
     """A catalog that is narrowed to a weak token does not keep the strong one."""
     with pytest.raises(PermissionDenied):
         await root.with_token("unknown").put("key", b"")
 
 
-async def test_a_cached_lookup_follows_the_permissions(root):
+async def test_a_cached_lookup_follows_the_permissions(autojump_clock, root):
     """The service does not change meanwhile."""
     user, seen = root.with_token(TOKEN.secret), []
     await root.register(Service("db"))
@@ -146,7 +146,7 @@ async def test_a_cached_lookup_follows_the_permissions(root):
 
 @pytest.mark.parametrize("shared", [False, True], ids=["direct", "multiplexed"])
 async def test_a_subscription_loses_and_gains_rows_with_its_permissions(
-    root, shared, monkeypatch, nursery
+    autojump_clock, root, shared, monkeypatch, nursery
 ):
     """The rows do not change meanwhile. This table hides single rows, as a custom one may."""
     monkeypatch.setattr(Feed, "needs", lambda _: ())

@@ -127,7 +127,9 @@ async def test_a_deleted_token_registers_nothing_new(cluster, autojump_clock):
     assert not await is_healthy(cluster)
 
 
-async def test_a_deleted_token_registers_nothing_after_a_failed_write(cluster, monkeypatch):
+async def test_a_deleted_token_registers_nothing_after_a_failed_write(
+    autojump_clock, cluster, monkeypatch
+):
     """The agent keeps the registration, but never writes it with its own, stronger token."""
     await cluster.nodes["c1"].part(AccessControl).tokens.set(SetAgentToken(AgentToken.AGENT, ROOT))
     token = await create(cluster, WRITE_WEB, "old")
@@ -142,7 +144,7 @@ async def test_a_deleted_token_registers_nothing_after_a_failed_write(cluster, m
     assert not await is_healthy(cluster)
 
 
-async def test_an_agent_remembers_what_the_servers_have_accepted(cluster):
+async def test_an_agent_remembers_what_the_servers_have_accepted(autojump_clock, cluster):
     """So it may write that service with its own token also after a restart."""
     await create(cluster, WRITE_WEB, "web")
     await user(cluster, "c1", "web").register(Service("web"), keep=True)
@@ -152,7 +154,7 @@ async def test_an_agent_remembers_what_the_servers_have_accepted(cluster):
     assert restarted.registrations["web"].accepted
 
 
-async def test_a_block_deregisters_after_its_token_has_ended(cluster):
+async def test_a_block_deregisters_after_its_token_has_ended(autojump_clock, cluster):
     """The token can remove nothing else."""
     token = await create(cluster, WRITE_WEB, "old")
     old = user(cluster, "s1", "old")
@@ -179,7 +181,9 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
         await user(cluster, "c1", "old").ask(LocalServices())
 
 
-async def test_a_server_that_has_not_caught_up_reports_no_permissions(cluster, monkeypatch):
+async def test_a_server_that_has_not_caught_up_reports_no_permissions(
+    autojump_clock, cluster, monkeypatch
+):
     """An agent would replace those that it knows by the ones of an empty replica."""
     monkeypatch.setattr(Replica, "age", inf)
     with pytest.raises(Unavailable):
