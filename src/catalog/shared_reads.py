@@ -10,15 +10,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 import trio
 from attrs import define, field
 
+from catalog.errors import Busy
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.query import WAIT_SECONDS_MAX, Query, Reply
 from catalog.turns import take_turn
 from catalog.unchecked import evolve_unchecked
+
+FIRST_READS_MAX: Final = 64
+"""The first reads of one group that are under way. A server refuses thousands at once."""
 
 
 @define
@@ -30,6 +34,7 @@ class Group:
     """Cancels the shared wait; `None`: it has not started."""
     done: trio.Event = field(factory=trio.Event)
     reply: Reply[Any] | None = None
+    first_reads: trio.Semaphore = field(factory=lambda: trio.Semaphore(FIRST_READS_MAX))
 
 
 class SharedReads:
@@ -61,8 +66,7 @@ class SharedReads:
 
     async def _join(self, group: Group, query: Query[Any], shared: Query[Any]) -> Reply[Any]:
         deadline = trio.current_time() + query.wait
-        present = await self._answer(evolve_unchecked(query, after=None))
-        if present.index == query.after and not group.done.is_set():
+        if await self._is_current(group, query, deadline) and not group.done.is_set():
             if group.scope is None:
                 group.scope = trio.CancelScope()
                 self._nursery.start_soon(self._wait, group, group.scope, shared)
@@ -73,6 +77,14 @@ class SharedReads:
                 return group.reply
         rest = max(deadline - trio.current_time(), INTERVAL_SECONDS_MIN)
         return await self._answer(evolve_unchecked(query, wait=rest))
+
+    async def _is_current(self, group: Group, query: Query[Any], deadline: float) -> bool:
+        """Read without waiting for a change; return whether that finds the index in `after`."""
+        with trio.move_on_at(deadline), suppress(Busy):  # a server has more room for waits
+            async with group.first_reads:
+                present = await self._answer(evolve_unchecked(query, after=None))
+                return present.index == query.after
+        return False
 
     async def _wait(self, group: Group, scope: trio.CancelScope, shared: Query[Any]) -> None:
         """Wait for the group. After an error each reader asks by itself, and gets its own error."""

@@ -6,6 +6,7 @@ import logging
 
 import pytest
 import trio
+import trio.testing
 from attrs import evolve
 
 from catalog import (
@@ -231,7 +232,8 @@ async def test_a_client_goes_on_elsewhere_when_its_agent_dies(agents, eventually
 
 
 @pytest.mark.long
-async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventually):
+@pytest.mark.parametrize("are_equal", [False, True])
+async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventually, are_equal):
     """All go to a server by one connection; none is refused, and one change answers all."""
     count = 2000
     server = await agents.start_server("s1", bootstrap_expect=1)
@@ -241,17 +243,18 @@ async def test_thousands_of_blocked_queries_fit_behind_one_client(agents, eventu
     before = (await client.ask(question)).index
     found = []
 
-    async def wait() -> None:
-        reply = await client.ask(evolve(question, after=before, wait=600.0))
+    async def wait(token: str) -> None:
+        reply = await client.ask(evolve(question, after=before, wait=600.0, acl_token=token))
         found.append([one.service.port for one in reply.value.instances])
 
     async def all_wait() -> bool:
-        return bool(count == server.statistics().waiting)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        return bool((2 if are_equal else count) == server.statistics().waiting)  # they share one
 
     with trio.fail_after(PATIENCE):
         async with trio.open_nursery() as nursery:
-            for _ in range(count):
-                nursery.start_soon(wait)
+            for number in range(count):
+                nursery.start_soon(wait, "" if are_equal else str(number))
             await eventually(all_wait)
             assert [] == found
             await server.register(Service("web", port=80))

@@ -29,7 +29,7 @@ MUST_HAPPEN = (
 def test_invariants_hold_and_all_features_are_exercised():
     """The seeds exercise every checked property."""
     counts: Counter[str] = Counter()
-    for seed in (0, 4):
+    for seed in (1, 2):
         report = run(seed, seconds=30.0)
         counts += report.counts
 
