@@ -6,7 +6,6 @@ import asyncio
 import base64
 import re
 import shutil
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack, suppress
@@ -22,6 +21,7 @@ import catalog
 import quorum
 import quorum.blocking
 import rumor
+from benchmarks.cluster import free_ports
 from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers
 from catalog.cluster.requests import ChangeKeyring
@@ -39,9 +39,8 @@ FAST: dict[str, Any] = {
 
 
 def free_address() -> str:
-    """Return an address whose port is free now."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+    """Return an address whose port is free now, and which no outgoing connection will take."""
+    return f"127.0.0.1:{free_ports(1)[0]}"
 
 
 @define

@@ -47,7 +47,7 @@ def serving(app):
 @pytest.mark.parametrize("has_ttl", [True, False], ids=["TTL", "check by the agent"])
 def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
     """The agent removes an instance that was critical for long, such as a frozen one."""
-    check = TtlCheck(1.0) if has_ttl else TcpCheck(f"127.0.0.1:{port}", interval=60)
+    check = TtlCheck(1.0) if has_ttl else TcpCheck(f"127.0.0.1:{port}", interval=2)
     service = Service("web", id="a", port=port, checks=[check])
     with serving(Registered(nothing, service, agent=agent.address)):
         wait_until(lambda: agent.lookup("web").instances)

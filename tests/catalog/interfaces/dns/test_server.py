@@ -311,7 +311,11 @@ async def test_without_servers_the_error_comes_at_once(agents, nursery, eventual
     await server.wait_leader()
     client = await agents.start("c1", join=[server.address], hold=3600.0)
     address = await nursery.start(partial(serve_dns, datacenter="dc1"), client, "127.0.0.1:0")
-    assert ["127.0.0.1"] == texts(await ask(address, "s1.node.consul", "A"))
+
+    async def is_answered() -> bool:
+        return bool(["127.0.0.1"] == texts(await ask(address, "s1.node.consul", "A")))
+
+    await eventually(is_answered)  # the leader registers its node in the background
     await agents.crash("s1")
     await eventually(lambda: has_failed(client, "s1"))
 
