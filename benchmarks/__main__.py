@@ -26,7 +26,7 @@ BENCHMARKS = {
     "balancer": "the load balancer: its cost in httpx, and its latency beside round robin",
     "page": "the web page in Chromium: first view, changes, and the cost of open pages",
     "wan": "two data centres: forwarding, failover and traffic, beside a bare round trip",
-    "report": "all Raft cluster benchmarks, as one page with plots",
+    "report": "all tables of docs/performance.md, measured again",
 }
 
 

@@ -9,9 +9,7 @@ measured with one caller and with eight, who also wait for each other in this pr
 
 from __future__ import annotations
 
-import argparse
 import asyncio
-import json
 import multiprocessing
 import socket
 import statistics
@@ -20,12 +18,20 @@ from contextlib import suppress
 
 import httpx
 
+from benchmarks.show import finish, parser_for
 from catalog import AgentConfig, Service, blocking
 from catalog.balancer import BalancerConfig, Balancers
 from catalog.balancer.httpx import AsyncTransport, Transport
 
 DELAYS = (0.1, 0.01, 0.01, 0.01, 0.01)
 CALLERS = (1, 8)
+COLUMNS = {
+    "figure": "figure",
+    "ours": "balancer",
+    "beside": "compared with",
+    "theirs": "its figure",
+    "ratio": "ratio",
+}
 
 
 def provide(listeners: list[socket.socket]) -> None:
@@ -66,7 +72,7 @@ def cost(agent: str, ports: list[int], rounds: int, count: int) -> dict[str, flo
             for _ in range(rounds)
         ]
     ours, theirs = map(statistics.median, zip(*pairs, strict=True))
-    return {"balanced_us": 1e6 * ours, "direct_us": 1e6 * theirs, "cost_ratio": ours / theirs}
+    return {"balanced_us": 1e6 * ours, "direct_us": 1e6 * theirs}
 
 
 async def mean_latency(agent: str, config: BalancerConfig, callers: int, count: int) -> float:
@@ -105,22 +111,19 @@ def measure(*, quick: bool) -> dict[str, float]:
     return found
 
 
-def describe(found: dict[str, float]) -> str:
-    cost = "{balanced_us:.0f} µs balanced, {direct_us:.0f} µs direct: {cost_ratio:.2f}x"
-    lines = [f"CPU time of a request: {cost.format(**found)}"]
+def summary(found: dict[str, float]) -> list[dict[str, object]]:
+    """Return a row for the cost, and one for the latency with each number of callers."""
+    pairs = [("CPU µs per request", "a direct request", found["balanced_us"], found["direct_us"])]
     for callers in CALLERS:
         ours, theirs = found[f"least_loaded_ms_{callers}"], found[f"round_robin_ms_{callers}"]
-        lines.append(
-            f"mean latency with one slow instance of five, {callers} at a time: {ours:.1f} ms, "
-            f"round robin {theirs:.1f} ms: {ours / theirs:.2f}x"
-        )
-    return "\n".join(lines)
+        pairs.append((f"mean latency in ms, {callers} at a time", "round robin", ours, theirs))
+    return [
+        {"figure": figure, "ours": ours, "beside": beside, "theirs": theirs, "ratio": ours / theirs}
+        for figure, beside, ours, theirs in pairs
+    ]
 
 
-def main(arguments: list[str]) -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--quick", action="store_true", help="only check that it runs")
-    parser.add_argument("--json", action="store_true")
-    options = parser.parse_args(arguments)
-    found = measure(quick=options.quick)
-    print(json.dumps(found) if options.json else describe(found))
+def main(argv: list[str] | None = None) -> None:
+    """Measure and print."""
+    options = parser_for(__doc__).parse_args(argv)
+    finish("balancer", summary(measure(quick=options.quick)), COLUMNS, options)

@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from benchmarks import report
 from benchmarks.__main__ import BENCHMARKS
 from benchmarks.browser import CHROMIUM, NO_CHROMIUM
 from benchmarks.cluster import Program
 from benchmarks.consul.cluster import LOAD
-from benchmarks.show import bars
+from benchmarks.show import bars, machine
 
 ROOT = Path(__file__).resolve().parent.parent
-REPORTED = {"throughput", "latency", "reads", "failover", "core", "growth"}
-"""Those that `report` runs, each in a process of its own."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", [name for name in BENCHMARKS if name not in REPORTED])
+@pytest.mark.parametrize("name", [name for name in BENCHMARKS if name != "report"])
 def test_a_benchmark_runs_and_prints_its_ratios(name):
     """It runs in its quick mode and prints a table."""
     if name == "page" and CHROMIUM is None:
@@ -67,6 +67,30 @@ def test_features_are_measured_against_the_core_without_them():
     assert [1, 16, 100, 512] == [row["batch"] for row in rows]
     assert all(row["off_ratio"] == 1 for row in rows)
     assert all(row[f"{name}_ratio"] > 0 for row in rows for name in ("on", "around", "sessions"))
+
+
+def test_the_report_replaces_only_the_tables_that_it_is_asked_for(tmp_path):
+    """The text around them stays, and each new table says when and where it was measured."""
+    page = tmp_path / "page.md"
+    wire = "<!-- python -m benchmarks wire -->\nold figures\n<!-- end -->"
+    other = "<!-- python -m benchmarks core --runs 3 -->\nother figures\n<!-- end -->"
+    page.write_text(f"Before.\n{wire}\nBetween.\n{other}\n")
+
+    report.main(["wire", "--quick", f"--page={page}", f"--output={page}"])
+
+    assert page.read_text().startswith("Before.\n<!-- python -m benchmarks wire -->\n")
+    assert "old figures" not in page.read_text()
+    assert page.read_text().endswith(f"{machine()}.*\n<!-- end -->\nBetween.\n{other}\n")
+
+
+def test_the_speed_in_the_readme_is_that_of_the_report():
+    """Each ratio in its table is a cell of a measured table."""
+    measured = "".join(table[0] for table in report.TABLE.finditer(report.PAGE.read_text()))
+    speed = (ROOT / "README.md").read_text().partition("## Speed")[2].partition("\n## ")[0]
+    ratios = re.findall(r"\| \**([\d.]+)\** \|$", speed, re.MULTILINE)
+
+    assert ratios
+    assert not [ratio for ratio in ratios if f" {ratio} |" not in measured]
 
 
 def test_a_plot_is_drawn(tmp_path):

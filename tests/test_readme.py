@@ -28,6 +28,7 @@ def example(name: str) -> str:
     ("name", "printed"),
     [
         ("counter", "together: 40 42\n"),
+        ("kernel", "(Worker(name='ann', model='a100'),)\n"),
         ("serverless", "web is at [8080]\n"),
         ("catalog", "web is at [8080]\n"),
         ("gossip", "bob has joined\nbob is gone\n"),

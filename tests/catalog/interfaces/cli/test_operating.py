@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
+from importlib.metadata import version
 from pathlib import Path
 from typing import TypeAlias
 
@@ -107,7 +108,7 @@ async def test_a_snapshot_is_saved_inspected_and_restored(
     assert (await run("snapshot", "save", path))[0] == 0
     await agent.put("after", b"2")
     facts = json.loads((await run("snapshot", "inspect", path, "--json"))[1])
-    assert ("default", "0.1.0") == (facts["cluster"], facts["version"])
+    assert ("default", version("quorumkit")) == (facts["cluster"], facts["version"])
     assert (1, True) == (facts["keys"], facts["saved"].endswith("+00:00"))
     assert (await run("snapshot", "restore", path))[0] == 0
     assert ("before",) == await agent.keys()
