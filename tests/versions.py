@@ -53,7 +53,7 @@ def lock() -> int:
     command = [
         *UV, "compile", "--quiet", "--universal", "--python-version", PYTHONS[0], "--all-extras",
         "--group", "test", "--group", "lint", "--group", "docs",
-        "--no-annotate", "--no-emit-index-url", "--upgrade",
+        "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.versions --lock",
         "--output-file", str(LOCK), "pyproject.toml",
     ]  # fmt: skip
