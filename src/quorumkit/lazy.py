@@ -38,3 +38,11 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], list[str]]:
         return value
 
     return load, sorted(modules)
+
+
+def loaded_class(module: str, name: str) -> Any:
+    """Return a class for `isinstance`, without importing its module.
+
+    While nobody has imported the module, nothing is an instance. The result is then `()`.
+    """
+    return getattr(sys.modules.get(module), name, ())

@@ -52,3 +52,56 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 
     heavy = ("quorum.trio", "rumor.trio", "catalog.node", "catalog.server")
     assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]
+
+
+REPLICA_IN_MEMORY = """
+import attrs, trio
+from quorum import Members, MemoryNetwork, MemoryStorage, command, open_replica
+
+@attrs.define
+class Counter:
+    totals: dict[str, int] = attrs.Factory(dict)
+
+    @command
+    def add(self, name: str) -> None:
+        self.totals[name] = self.totals.get(name, 0) + 1
+
+async def main():
+    storage, links = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
+    async with open_replica("ann", Counter(), storage=storage, links=links) as counter:
+        await counter.do(Counter.add, "pear")
+
+trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+"""
+
+
+def modules_after(program: str) -> set[str]:
+    """Return the modules that a program loads in a new process."""
+    lines = f"import sys; first = set(sys.modules)\n{program}\nprint(*sys.modules.keys() - first)"
+    done = subprocess.run([sys.executable, "-c", lines], capture_output=True, text=True, check=True)
+    return set(done.stdout.split())
+
+
+def test_a_replica_in_memory_loads_no_network_no_journal_and_no_unused_types():
+    """So it opens sooner."""
+    unneeded = (
+        *("quorum.net.tcp", "quorum.net.tls", "quorum.net.wire", "quorum.trio.remote"),
+        *("quorum.storage.journal", "quorum.storage.snapshot_file", "quorum.sqlite", "sqlite3"),
+        *("quorum.testing", "quorum.serve", "quorum.backup", "quorum.recover", "quorum.inspect"),
+        *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
+        *("cattrs", "pydantic", "decimal"),
+    )
+
+    loaded = modules_after(f"import trio.testing\n{REPLICA_IN_MEMORY}")
+
+    assert [] == [name for name in loaded if name.startswith(unneeded)]
+
+
+@pytest.mark.long
+def test_raft_and_gossip_load_only_their_four_libraries():
+    """All other packages are extras, which are imported where they are used."""
+    ours = modules_after("from quorum import *; from rumor import *; import quorum.sqlite")
+    libraries = modules_after("import attrs, cattrs.preconf.cbor2, cbor2, trio")
+
+    packages = {name.partition(".")[0] for name in ours - libraries} - sys.stdlib_module_names
+    assert {"quorum", "quorumkit", "rumor"} == packages

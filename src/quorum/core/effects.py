@@ -10,11 +10,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import TypeAlias, final
 
-from attrs import frozen
-
 from quorum.core.events import Tag, Ticket
 from quorum.core.messages import Entries, Index, Message, NodeId, SnapshotMark, Term
-from quorum.core.values import value
+from quorum.core.values import frozen, value
 
 
 class Role(Enum):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TypeAlias, final
 
-from attrs import field, frozen
+from attrs import field
 
 from quorum.core.messages import (
     ANONYMOUS,
@@ -20,7 +20,7 @@ from quorum.core.messages import (
     SnapshotMark,
     Term,
 )
-from quorum.core.values import value
+from quorum.core.values import frozen, value
 
 Tag: TypeAlias = int
 """The driver's ID of a request, unique while the server runs. The answer carries it too."""

@@ -13,9 +13,9 @@ from enum import IntEnum
 from typing import TypeAlias, final
 
 import attrs
-from attrs import define, field, frozen
+from attrs import field
 
-from quorum.core.values import value
+from quorum.core.values import define, frozen, value
 
 NodeId: TypeAlias = str
 """A server's name, unique in its cluster. It stays the same when the server gets a new disk."""
@@ -78,7 +78,7 @@ class Entry:
     payload: bytes
 
 
-@define(eq=True, unsafe_hash=False)
+@define
 class Entries:
     """A run of consecutive log entries, as columns.
 

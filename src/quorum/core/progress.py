@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections import deque
 from enum import Enum
 
-from attrs import define, field
+from attrs import field
 
 from quorum.core.messages import Index, ServerId
+from quorum.core.values import define
 
 
 class Mode(Enum):

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
-from attrs import define, field, frozen
+import attrs
+from attrs import field
 
 from quorum.config import Config
 from quorum.core.backlog import Backlog
@@ -35,6 +36,7 @@ from quorum.core.messages import (
     Term,
 )
 from quorum.core.progress import Progress
+from quorum.core.values import define, frozen
 
 if TYPE_CHECKING:
     from random import Random
@@ -128,7 +130,7 @@ class Comparison:
     next_hand_over: float = float("-inf")
 
 
-@define(kw_only=True)
+@attrs.define(kw_only=True, eq=False, repr=False)
 class State:
     """The complete state of one server."""
 

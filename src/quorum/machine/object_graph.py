@@ -5,17 +5,19 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
-from datetime import datetime, time, timedelta, tzinfo
-from decimal import Decimal
 from functools import cache, cached_property
 from itertools import chain
 from operator import methodcaller
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
 from quorum.machine.custom_types import CUSTOM_TYPES
 from quorum.machine.pydantic_models import is_model, model_types
+from quorumkit.lazy import loaded_class
+
+if TYPE_CHECKING:
+    from datetime import datetime, time, timedelta, tzinfo
 
 SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
 """Classes whose values have no parts and never change."""
@@ -146,8 +148,10 @@ def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]
 
 
 def _equal(value: Any, copy: Any) -> bool:
-    if isinstance(value, Decimal):
+    if isinstance(value, loaded_class("decimal", "Decimal")):
         return bool(value.as_tuple() == copy.as_tuple())
+    if isinstance(value, (loaded_class("datetime", "datetime"), loaded_class("datetime", "time"))):
+        return bool(value == copy and value.fold == copy.fold and _zone(value) == _zone(copy))
     return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
 
 
@@ -158,8 +162,6 @@ def _behave_alike(value: Any, copy: Any) -> bool:
         return value.default_factory is copy.default_factory
     if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
         return (value == copy) is not False  # arrays compare item by item
-    if isinstance(value, datetime | time):
-        return value.fold == copy.fold and _zone(value) == _zone(copy)
     return True
 
 

@@ -16,7 +16,7 @@ from quorum.machine.pydantic_models import is_model, model_types, values_only
 from quorum.machine.schema import Schema
 from quorum.machine.schema_in_force import STATE, SchemaInForce, Schemas, encode_schemas
 from quorum.machine.shared_objects import name_of, share, shared_places
-from quorum.machine.simple_types import filled
+from quorum.machine.simple_types import filled, simple_class_hooks
 from quorum.machine.translation import Untranslatable
 
 STATE_DEPTH_MAX: Final = 200
@@ -44,7 +44,7 @@ class ObjectSnapshots:
                 place = f"its field `{name}`: "
                 self._fields[name] = Form(filled(hint, held))
             place = ""
-            self._form = Form(annotation)
+            self._form = simple_class_hooks(annotation) or Form(annotation)
             self.schemas = {STATE: Schema.of_type(annotation), **commands}
             """The schemas of this release: that of the state, and those of the commands."""
             self.take(state, None)

@@ -1,14 +1,20 @@
 """Converts scalars, their containers and our own records exactly as `cattrs_types` does.
 
-A server whose object has only these types never imports cattrs, which takes 1.4 MB of memory.
+A server whose object has only these types never imports cattrs, which takes 1.4 MB of memory,
+and a fifth of the time until a replica is open.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+
+import attrs
+
+from quorum.machine.custom_types import CUSTOM_TYPES
 
 C = TypeVar("C", bound=type)
 
@@ -52,6 +58,25 @@ def simple_hooks(kind: Any) -> Hooks | None:
     return Hooks(*map(_CONTAINERS[origin], *parts))
 
 
+def simple_class_hooks(kind: Any) -> Hooks | None:
+    """Return the hooks for an ordinary attrs class or dataclass whose fields have simple types.
+
+    They are for the one object that is a machine's state. For many objects, cattrs is faster.
+    """
+    if not isinstance(kind, type) or hasattr(kind, "__orig_bases__") or kind in CUSTOM_TYPES:
+        return None
+    if not attrs.has(kind) and not dataclasses.is_dataclass(kind):
+        return None
+    hints, fields = get_type_hints(kind, include_extras=True), {}
+    for field in attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind):
+        is_argument = field.init and getattr(field, "alias", field.name) == field.name
+        hooks = simple_hooks(hints.get(field.name, Any))
+        if not is_argument or getattr(field, "converter", None) or hooks is None:
+            return None
+        fields[field.name] = hooks
+    return _record_hooks(kind, fields)
+
+
 def filled(kind: Any, held: Mapping[Any, Any]) -> Any:
     """Return the annotation with its known type variables substituted."""
     if isinstance(kind, TypeVar):
@@ -78,6 +103,12 @@ def _same(value: Any) -> Any:
     return value
 
 
+def _dict_of(key: Callable[[Any], Any], item: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    if key is item is _same:
+        return lambda value: dict(value.items())
+    return lambda value: {key(k): item(v) for k, v in value.items()}
+
+
 def _one_of(choices: tuple[str, ...], value: Any) -> Any:
     if value not in choices:
         raise ValueError(f"{value!r} is not one of {choices}")
@@ -86,15 +117,15 @@ def _one_of(choices: tuple[str, ...], value: Any) -> Any:
 
 _SCALARS: dict[Any, Hooks] = {
     None: Hooks(_same, _same),
-    int: Hooks(_same, lambda value: number(value, int)),
-    float: Hooks(_same, lambda value: number(value, float)),
+    int: Hooks(_same, lambda value: value if type(value) is int else number(value, int)),
+    float: Hooks(_same, lambda value: value if type(value) is float else number(value, float)),
     **{kind: Hooks(_same, kind) for kind in (str, bytes, bool)},
 }
 
 _CONTAINERS: dict[Any, Callable[..., Callable[[Any], Any]]] = {
     None: lambda item: lambda value: None if value is None else item(value),
-    list: lambda item: lambda value: list(map(item, value)),
-    dict: lambda key, item: lambda value: {key(k): item(v) for k, v in value.items()},
+    list: lambda item: list if item is _same else lambda value: list(map(item, value)),
+    dict: _dict_of,
     tuple: lambda *items: lambda value: tuple(f(v) for f, v in zip(items, value, strict=True)),
 }
 """Makes a container's conversion from those of its parts. None stands for an optional value."""

@@ -16,9 +16,10 @@ from logging import WARNING
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeAlias, cast, runtime_checkable
 
-from attrs import field, frozen
+from attrs import field
 
 from quorum.core.messages import Entries, Entry, Index
+from quorum.core.values import frozen
 from quorum.errors import (
     AppliedWithoutResult,
     CommandFailed,

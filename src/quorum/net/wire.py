@@ -70,6 +70,7 @@ from quorum.core.messages import (
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
+from quorum.net.link import check_clusters
 from quorumkit.versions import Versions, negotiate
 
 __all__ = [
@@ -404,17 +405,6 @@ def decode_hello(data: bytes, *, ours: Hello) -> Hello:
         )
     check_clusters(ours.identity, hello.identity, hello.sender)
     return hello
-
-
-def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
-    """Raise `WrongCluster` if the sender belongs to a cluster that was founded separately."""
-    if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        raise WrongCluster(
-            f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
-            f"with ID {ours.cluster_id}: refused. They were founded separately, or one was "
-            f"recovered from the other, and have different data. To move a server to the other "
-            f"cluster, stop it, set its data directory aside, and start it again"
-        )
 
 
 def encode_chunk(chunk: SnapshotChunk) -> bytes:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from itertools import chain
 
-from attrs import define, field
+from attrs import field
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
 from quorum.core.messages import Entries, Index, NodeId, ServerId, SnapshotMark, Term
 from quorum.core.payloads import join
+from quorum.core.values import define
 
 
 @define

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from attrs import define
+from quorum.core.values import define
 
 
 @define

@@ -28,15 +28,14 @@ from quorum.machine.object_graph import field_names
 from quorum.machine.replicated_object import Replicated, part_of, with_sessions
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
-from quorum.net.tcp import TcpLinks
 from quorum.storage import Storage
 from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
-from quorum.trio.remote.service import accept_clients
 from quorum.trio.retry import FinalError, retry
 from quorum.trio.server import Server, open_server
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims, open_claims
+from quorumkit.lazy import loaded_class
 from quorumkit.nursery import background_tasks
 
 S = TypeVar("S")
@@ -341,7 +340,9 @@ async def open_replica(
         nursery.start_soon(record_schema, server, machine)
         for path in expiring:
             nursery.start_soon(_expire, Replica(session, path))
-        if isinstance(links, TcpLinks):
+        if isinstance(links, loaded_class("quorum.net.tcp", "TcpLinks")):
+            from quorum.trio.remote.service import accept_clients  # noqa: PLC0415 - only for TCP
+
             accept_clients(server, links, machine)
         yield Replica(session)
 

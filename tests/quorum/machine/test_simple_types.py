@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
 import subprocess
 import sys
 from types import GenericAlias
 from typing import Any, Literal
 
+import attrs
 import cbor2
 import pytest
 
 from quorum.batteries import Lease, Leases
 from quorum.machine.cattrs_types import cattrs_hooks
-from quorum.machine.simple_types import simple_hooks
+from quorum.machine.simple_types import simple_class_hooks, simple_hooks
 
 LEASES = Leases[str]()
 LEASES.put("key", "value", 1.5)
@@ -54,6 +56,32 @@ def test_both_converters_agree(kind, value):
 def test_other_types_are_left_to_cattrs(kind):
     """One such part is enough."""
     assert simple_hooks(GenericAlias(list, kind)) is None
+
+
+@pytest.mark.parametrize("decorate", [attrs.define, attrs.frozen, dataclasses.dataclass])
+def test_both_converters_agree_on_a_state_with_simple_fields(decorate):
+    """Both refuse a missing or an unknown field, and fill in a default."""
+
+    @decorate
+    class Shop:
+        name: str
+        stock: dict[str, int] | None = None
+
+    ours, theirs = simple_class_hooks(Shop), cattrs_hooks(Shop, "")
+    shop = Shop("corner", {"plum": 1, "pear": 2})
+    assert cbor2.dumps(theirs.plain(shop)) == cbor2.dumps(ours.plain(shop))
+    for plain in (ours.plain(shop), {"name": 1}, {}, {"name": "", "new": 1}, *SCALARS):
+        assert attempt(ours.typed, plain) == attempt(theirs.typed, plain)
+
+
+@pytest.mark.parametrize(
+    ("name", "hint", "options"),
+    [("x", Any, {}), ("_x", int, {}), ("x", int, {"init": False}), ("x", int, {"converter": abs})],
+)
+def test_a_state_with_any_other_field_is_left_to_cattrs(name, hint, options):
+    """Its constructor may not take the field under its name, or unchanged."""
+    body = {"__annotations__": {name: hint}, name: attrs.field(**options)}
+    assert simple_class_hooks(attrs.define(type("State", (), body))) is None
 
 
 @pytest.mark.long
