@@ -71,7 +71,7 @@ async def main():
     async with open_replica("ann", Counter(), storage=storage, links=links) as counter:
         await counter.do(Counter.add, "pear")
 
-trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+trio.run(main)
 """
 
 
@@ -92,7 +92,7 @@ def test_a_replica_in_memory_loads_no_network_no_journal_and_no_unused_types():
         *("cattrs", "pydantic", "decimal"),
     )
 
-    loaded = modules_after(f"import trio.testing\n{REPLICA_IN_MEMORY}")
+    loaded = modules_after(REPLICA_IN_MEMORY)
 
     assert [] == [name for name in loaded if name.startswith(unneeded)]
 

@@ -45,7 +45,7 @@ class Refusal(Enum):
     UNKNOWN = "passed on to the leader, which did not answer"
     """It may have been written: the outcome is unknown."""
     TOO_OLD = "a member's machine does not understand this version, or has not said so yet"
-    """Install the newer release on every member and learner first; see `Statistics.versions`."""
+    """Install the newer release on every member and learner first; see `Refuse.detail`."""
     PASSED = "the cluster is at a later version already"
     """A cluster cannot be downgraded."""
     NO_TAKEOVER = "the target was told to take over, but did not become leader in time"
@@ -163,6 +163,8 @@ class Refuse:
     tag: Tag
     reason: Refusal
     leader: NodeId | None = None
+    detail: str = ""
+    """More about the reason, for people. With `TOO_OLD` it names the members."""
 
 
 @frozen

@@ -81,7 +81,7 @@ def reply(state: State, sender: NodeId, message: Forward, answer: Admit | Refuse
     if isinstance(answer, Admit):
         result = ForwardReply(state.term, message.context, answer.first)
     else:
-        result = ForwardReply(state.term, message.context, None, answer.reason.name)
+        result = ForwardReply(state.term, message.context, None, answer.reason.name, answer.detail)
     state.send(sender, result)
 
 
@@ -92,7 +92,7 @@ def on_forward_reply(state: State, reply: ForwardReply) -> None:
         return
     (tag,) = asked.tags
     if reply.first is None:
-        state.refuse(tag, Refusal[reply.refusal])
+        state.refuse(tag, Refusal[reply.refusal], reply.detail)
     elif reply.first <= state.applying:
         state.refuse(tag, Refusal.UNKNOWN)  # it was applied before the answer came
     else:

@@ -235,7 +235,8 @@ def refused(refusal: Refuse, silent: tuple[NodeId, ...] = ()) -> QuorumError:
             | Refusal.TOO_OLD
             | Refusal.PASSED
         ):
-            return ChangeRefused(f"{refusal.reason.value}; nothing was changed")
+            detail = f" ({refusal.detail})" if refusal.detail else ""
+            return ChangeRefused(f"{refusal.reason.value}{detail}; nothing was changed")
 
 
 def removed() -> ServerRemoved:

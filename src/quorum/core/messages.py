@@ -442,6 +442,8 @@ class ForwardReply:
     first: Index | None
     refusal: str = ""
     """Why nothing was written: the name of a `quorum.core.effects.Refusal`."""
+    detail: str = ""
+    """See `quorum.core.effects.Refuse`."""
 
 
 @frozen

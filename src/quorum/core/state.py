@@ -351,14 +351,14 @@ class State:
         self.context = self.context + 1 if self.context else self.random.getrandbits(62)
         return self.context
 
-    def refuse(self, tag: Tag, reason: Refusal) -> None:
+    def refuse(self, tag: Tag, reason: Refusal, detail: str = "") -> None:
         """Tell a caller that nothing was done."""
         if reason is Refusal.NOT_LEADER and self.removed:
             reason = Refusal.REMOVED
         elif reason is Refusal.NOT_LEADER and self.stalled:
             reason = Refusal.STALLED
         leader = self.known_leader
-        self.out.append(Refuse(tag, reason, leader if leader != self.id else None))
+        self.out.append(Refuse(tag, reason, leader if leader != self.id else None, detail))
 
     def warn(self, event: str, text: str) -> None:
         """Emit a warning, unless one of this kind was emitted recently."""

@@ -28,13 +28,19 @@ def on_upgrade_proposed(state: State, event: UpgradeProposed) -> None:
         state.refuse(event.tag, Refusal.TRANSFERRING)
     elif event.version < state.log.version:
         state.refuse(event.tag, Refusal.PASSED)
-    elif event.version > understood(state):
-        state.refuse(event.tag, Refusal.TOO_OLD)
+    elif too_old := _too_old(state, event.version):
+        state.refuse(event.tag, Refusal.TOO_OLD, too_old)
     else:
         first = state.append(Kind.VERSION, (b"%d" % event.version,))
         state.out.append(Admit(event.tag, first, state.term))
 
 
-def understood(state: State) -> int:
-    """Return the highest version that all current members support; leaders only."""
-    return min([state.machine_version, *[peer.version for peer in state.peers.values()]])
+def _too_old(state: State, wanted: int) -> str:
+    """Name the members that are not known to support a version, if there are any; leaders only."""
+    known = {name: peer.version for name, peer in state.peers.items()}
+    known[state.id] = state.machine_version
+    return ", ".join(
+        f"{name} has version {version}" if version else f"{name} has not answered"
+        for name, version in sorted(known.items())
+        if version < wanted
+    )

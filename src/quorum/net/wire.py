@@ -210,10 +210,10 @@ def _encode(message: Message) -> bytes:
             run = Entries(1, (0,) * count, (0,) * count, bytes(count), commands)
             head_fields = (term, context, kind, expected is not None, expected or 0)
             return _FORWARD_BODY.pack(VERSION, _FORWARD, *head_fields) + pack(run)
-        case ForwardReply(term, context, first, refusal):
+        case ForwardReply(term, context, first, refusal, detail):
             optional = (first is not None, first or 0)
             head = _FORWARD_REPLY_BODY.pack(VERSION, _FORWARD_REPLY, term, context, *optional)
-            return head + refusal.encode()
+            return head + (f"{detail}\n{refusal}" if detail else refusal).encode()
         case Digests(term, rows, outvoted):
             head = _DIGESTS_BODY.pack(VERSION, _DIGESTS, term, len(rows), outvoted)
             return head + b"".join(map(_pack_row, rows))
@@ -313,10 +313,12 @@ def _read_forward(data: bytes) -> Forward:
 
 def _read_forward_reply(data: bytes) -> ForwardReply:
     _, _, term, context, known, index = _FORWARD_REPLY_BODY.unpack_from(data)
-    refusal = data[_FORWARD_REPLY_BODY.size :].decode()
+    detail, newline, refusal = data[_FORWARD_REPLY_BODY.size :].decode().rpartition("\n")
+    if newline and not (refusal and detail and detail.isprintable()):
+        raise ValueError("only a refusal has a detail, which is one line of printable text")
     if refusal not in ([""] if known else Refusal.__members__):
         raise ValueError("the answer to a request has either an index or a known reason")
-    return ForwardReply(term, context, _optional(known, index), refusal)
+    return ForwardReply(term, context, _optional(known, index), refusal, detail)
 
 
 def _read_digests(data: bytes) -> Digests:

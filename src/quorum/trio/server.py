@@ -201,8 +201,8 @@ class Server:
         """Switch the cluster to this version of the state machine (see `Versioned`).
 
         Raises `ChangeRefused` unless the machines of all members and learners understand the
-        version. The switch is complete when this returns, and cannot be undone. Any server accepts
-        the request, and repeating it is harmless.
+        version; its text names those that do not. The switch is complete when this returns, and
+        cannot be undone. Any server accepts the request, and repeating it is harmless.
 
         A server that has just restarted needs a moment to find the leader and to report its new
         version. So a refusal is raised only after `UPGRADE_TIMEOUTS` election timeouts.

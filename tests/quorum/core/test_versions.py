@@ -72,9 +72,10 @@ def test_all_switch_at_the_same_entry(make_versioned):
 
 @pytest.mark.parametrize("versions", [{"a": 1, "b": 2, "c": 2}, {"a": 2, "b": 2, "c": 1}])
 def test_a_version_that_one_server_does_not_understand_is_refused(make_versioned, versions):
-    """This includes the leader itself, and the statistics show the outdated server."""
+    """This includes the leader itself. The refusal and the statistics show the outdated server."""
     group = make_versioned(**versions)
-    assert [Refuse(group.tag + 1, Refusal.TOO_OLD, None)] == upgrade(group, "a", 2)
+    detail = f"{min(versions, key=versions.get)} has version 1"
+    assert [Refuse(group.tag + 1, Refusal.TOO_OLD, None, detail)] == upgrade(group, "a", 2)
     assert (("b", versions["b"]), ("c", versions["c"])) == group.nodes["a"].statistics().versions
     assert [] == switches(group, "a")
 
@@ -85,7 +86,7 @@ def test_an_upgrade_needs_the_version_of_every_server(make_versioned):
     group.add("d", Members())
     group.step("a", MembersProposed(50, Members(voters=tuple("abc"), learners=("d",))))
     group.settle(lambda _, to, message: not (to == "a" and isinstance(message, AppendReply)))
-    assert [Refusal.TOO_OLD] == [refuse.reason for refuse in upgrade(group, "a", 2)]
+    assert ["d has not answered"] == [refuse.detail for refuse in upgrade(group, "a", 2)]
     restart(group, "d", 2, Recovered())
     group.pass_time(0.5)
     assert [Admit] == [type(effect) for effect in upgrade(group, "a", 2)]

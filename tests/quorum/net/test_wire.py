@@ -125,6 +125,7 @@ SAMPLES: list[Message] = [
     Forward(8, 18, (b"set", b"")),
     ForwardReply(8, 18, 44),
     ForwardReply(8, 18, None, "OVERLOADED"),
+    ForwardReply(8, 18, None, "TOO_OLD", "bob has version 1"),
     Forward(8, 19, (Members(voters=("ann",)).to_bytes(),), Kind.MEMBERS, 7),
     Forward(8, 20, (b"2",), Kind.VERSION),
     ConfirmLeader(8, 21),

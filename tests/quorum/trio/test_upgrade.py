@@ -44,6 +44,19 @@ def release(machine):
     return make
 
 
+async def test_a_refused_upgrade_names_the_old_members(autojump_clock, cluster, release):
+    """It does so at the leader and at the followers."""
+    cluster.make_machine = release(1)
+    await cluster.start()
+    cluster.make_machine = release(2)
+    await cluster.stop("bob")
+    await cluster.start("bob")
+    await cluster.leader()
+    for server in cluster.servers.values():
+        with pytest.raises(ChangeRefused, match=r"\(ann has version 1, cem has version 1\)"):
+            await server.upgrade(2)
+
+
 async def test_three_servers_are_upgraded_one_by_one(autojump_clock, cluster, release):
     """The cluster stays available, and the replicas never diverge."""
     cluster.config = evolve(cluster.config, snapshot_entries=8, tail_entries=0)
