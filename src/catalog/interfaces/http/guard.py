@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import socket
 from fnmatch import fnmatchcase
-from functools import partial
 from http import HTTPStatus
 from math import inf
 from typing import Final
@@ -21,7 +20,13 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.rate_limits import HEARTBEATS, LockReserve, RateExceeded, RateLimit
+from catalog.interfaces.http.rate_limits import (
+    HEARTBEATS,
+    LockReserves,
+    RateExceeded,
+    RateLimit,
+    Reserve,
+)
 from catalog.interfaces.http.responses import error_response
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import plain_host
@@ -52,25 +57,20 @@ class Guard:
         )
         rates = settings.read_rate, settings.read_rate_per_client
         self._has_limits = min(*rates, settings.write_rate, settings.write_rate_per_client) < inf
-        self._reserve = LockReserve()
+        self._reserves = LockReserves()
         self._logged = -inf
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Refuse a request, or pass it to the app."""
-        try:
-            if scope["type"] == "http":
+        if scope["type"] == "http":
+            try:
                 self._check(scope)
-        except HttpError as error:
-            await self._refuse(error, scope, receive, send)
-        else:
-            if self._has_limits and scope.get("method") == "PUT":
-                send = partial(self._note_status, CALLER_ADDRESS.get(), scope, send)
-            await self._app(scope, receive, send)
-
-    async def _note_status(self, client: str, scope: Scope, send: Send, message: Message) -> None:
-        if message.get("status") == HTTPStatus.OK:
-            self._reserve.note_success(client, scope["path"], scope["query_string"])
-        await send(message)
+                if self._has_limits:
+                    send = self._noting(scope, self._admit(scope), send)
+            except HttpError as error:
+                await self._refuse(error, scope, receive, send)
+                return
+        await self._app(scope, receive, send)
 
     def _check(self, scope: Scope) -> None:
         headers = dict(scope["headers"])
@@ -92,14 +92,36 @@ class Guard:
         foreign = headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site")
         if foreign and not origin and headers.get(b"sec-fetch-dest") != b"document":
             raise HttpError(403, "Pages of other sites may not embed responses of this agent")
-        if self._has_limits:
-            self._check_rate(scope["method"], scope["path"], scope["query_string"])
 
-    def _check_rate(self, method: str, path: str, query: bytes) -> None:
+    def _admit(self, scope: Scope) -> Reserve | None:
+        """Count a request; return the reserve that lets it pass a limit, if it needs one."""
         client, now = CALLER_ADDRESS.get(), trio.current_time()
-        if not self._reserve.admits(client, method, path, query, now=now):
-            limit = self._reads if method in READS else self._writes
+        method, path = scope["method"], scope["path"]
+        limit = self._reads if method in READS else self._writes
+        try:
             limit.admit(client, now=now, urgent=path.startswith(HEARTBEATS))
+        except RateExceeded:
+            reserve = self._reserves.find(client, method, path, scope["query_string"])
+            if reserve is None or not reserve.admits(now):
+                raise
+            return reserve
+        return None
+
+    def _noting(self, scope: Scope, reserve: Reserve | None, send: Send) -> Send:
+        """Return a function that sends the response, and shows it to the reserves for locks."""
+        client, status = CALLER_ADDRESS.get(), 0
+
+        async def noting(message: Message) -> None:
+            nonlocal status
+            status, body = message.get("status", status), message.get("body")
+            if body is not None:
+                if reserve is not None:
+                    reserve.note_response(status, body)
+                if (scope["method"], status) == ("PUT", HTTPStatus.OK) and body[:5] != b"false":
+                    self._reserves.note_success(client, scope["path"], scope["query_string"])
+            await send(message)
+
+        return noting
 
     def _is_own(self, host: str) -> bool:
         """Return true for an IP address, a name without a domain, and an allowed name."""

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from http import HTTPStatus
 from math import ceil, inf
 from typing import Final
 from urllib.parse import parse_qs
 
-from attrs import define
+from attrs import Factory, define
 
 from catalog.interfaces.http.errors import HttpError
 
@@ -15,6 +16,8 @@ CLIENTS_MAX: Final = 16_384
 """Clients whose requests are counted; the one that was silent for the longest time is forgotten."""
 RESERVED_RATE: Final = 5.0
 """Requests per second that are reserved for each way in which a client keeps each of its locks."""
+DOUBTS_MAX: Final = 10
+"""A reserve ends after this many of its requests in a row have not found a lock."""
 RESERVED_PATHS_MAX: Final = 65_536
 """If there are more, the path that was not used for the longest time loses its reserve."""
 KEYS, RENEWALS = "/v1/kv/", "/v1/session/renew/"
@@ -87,39 +90,74 @@ class RateLimit:
         own.tokens -= 1
 
 
-class LockReserve:
+@define
+class Reserve:
+    """The requests beyond the limits for one way in which a client keeps one lock."""
+
+    bucket: Bucket = Factory(lambda: Bucket(RESERVED_RATE))
+    doubts: int = 0
+    """The responses since the last one that showed the lock."""
+
+    def admits(self, now: float) -> bool:
+        """Return true, and count the request, if the reserve has not ended and is not used up."""
+        if self.doubts >= DOUBTS_MAX or self.bucket.delay(now):
+            return False
+        self.bucket.tokens -= 1
+        return True
+
+    def note_response(self, status: int, body: bytes) -> None:
+        """Take the response to a request that was admitted. An outage says nothing about a lock."""
+        if status < HTTPStatus.INTERNAL_SERVER_ERROR:
+            self.doubts = 0 if b'"Session":' in body else self.doubts + 1
+
+
+class LockReserves:
     """Lets the requests that keep a lock pass all other limits.
 
     Consul's clients give up a lock when they cannot renew its session or read its key. All programs
     of a machine have the same address, so the limit for each client does not protect them either.
     Only a request that has succeeded earns a reserve, so a flood cannot pose as a lock's holder.
+
+    A reserve ends when the responses no longer show a lock. No time could tell that, because a
+    session without a TTL holds its locks in silence.
     """
 
     def __init__(self) -> None:
-        self._paths: OrderedDict[tuple[str, str], dict[tuple[str, bool], Bucket]] = OrderedDict()
-        """By client and path, a bucket for each method. Watches have their own."""
+        self._paths: OrderedDict[tuple[str, str], dict[tuple[str, bool], Reserve]] = OrderedDict()
+        """By client and path, a reserve for each method. Watches and releases have their own."""
+
+    def find(self, client: str, method: str, path: str, query: bytes) -> Reserve | None:
+        """Return the reserve for a request, if its client has earned one."""
+        reserves = self._paths.get((client, path))
+        if reserves is None or method not in ("GET", "PUT", "DELETE"):
+            return None
+        names = _parameters(query).keys()
+        if names & {"raw", "keys"}:  # their responses never show a lock
+            return None
+        self._paths.move_to_end((client, path))
+        apart = bool(names & {"index", "consistent", "release"})
+        return reserves.setdefault((method, apart), Reserve())
 
     def note_success(self, client: str, path: str, query: bytes) -> None:
-        """Take a write that has succeeded; a heartbeat or an attempt to lock earns a reserve."""
-        paths = [path] if path.startswith(HEARTBEATS) else []
-        if path.startswith(KEYS) and (sessions := parse_qs(query.decode("latin-1")).get("acquire")):
-            folder = path.rpartition("/")[0]  # the holder of a semaphore watches all of it
-            paths = [path, f"{folder}/.lock", RENEWALS + sessions[0]]
-            paths += [folder, f"{folder}/"] if folder.startswith(KEYS) else []
-        for one in paths:
-            self._paths[client, one] = self._paths.pop((client, one), {})
+        """Take a write that has succeeded; a heartbeat or a new lock earns reserves."""
+        for one in _earned_paths(path, query):
+            reserves = self._paths[client, one] = self._paths.pop((client, one), {})
+            for reserve in reserves.values():
+                reserve.doubts = 0
         while len(self._paths) > RESERVED_PATHS_MAX:
             self._paths.popitem(last=False)
 
-    def admits(self, client: str, method: str, path: str, query: bytes, *, now: float) -> bool:
-        """Return true, and count the request, if there is a reserve left for it."""
-        buckets = self._paths.get((client, path))
-        if buckets is None or method not in ("GET", "PUT", "DELETE"):
-            return False
-        self._paths.move_to_end((client, path))
-        watches = b"index=" in query or b"consistent" in query
-        bucket = buckets.setdefault((method, watches), Bucket(RESERVED_RATE))
-        if bucket.delay(now):
-            return False
-        bucket.tokens -= 1
-        return True
+
+def _earned_paths(path: str, query: bytes) -> list[str]:
+    """Return the paths for which a successful write earns a reserve."""
+    if path.startswith(HEARTBEATS):
+        return [path]
+    if not path.startswith(KEYS) or not (sessions := _parameters(query).get("acquire")):
+        return []
+    folder = path.rpartition("/")[0]  # the holder of a semaphore watches all of it
+    folders = [folder, f"{folder}/"] if folder.startswith(KEYS) else []
+    return [path, f"{folder}/.lock", RENEWALS + sessions[0], *folders]
+
+
+def _parameters(query: bytes) -> dict[str, list[str]]:
+    return parse_qs(query.decode("latin-1"), keep_blank_values=True)

@@ -66,3 +66,75 @@ async def test_a_flood_costs_no_lock(mock_clock, limit):
 
     assert not any(one.is_success for one in (flood[-1], *others))
     assert all(one.is_success for one in holder)
+
+
+class Backend:
+    """An app whose responses the test sets."""
+
+    def __init__(self) -> None:
+        self.response = Response("true")
+
+    async def __call__(self, scope, receive, send) -> None:
+        await self.response(scope, receive, send)
+
+
+@pytest.fixture
+def backend():
+    """The app behind the limits."""
+    return Backend()
+
+
+@pytest.fixture
+async def web(backend):
+    """A client whose limits allow one read and one write, and then none for a long time."""
+    settings = HttpSettings(read_rate_per_client=1e-9, write_rate_per_client=1e-9)
+    transport = httpx.ASGITransport(Guard(backend, settings))
+    async with httpx.AsyncClient(transport=transport, base_url="http://agent/v1/") as web:
+        await web.get("kv/other")
+        yield web
+
+
+async def admitted(web, clock, method: str, path: str) -> int:
+    """Send 15 requests, one in an hour; return how many no limit has refused."""
+    count = 0
+    for _ in range(15):
+        clock.jump(3600)
+        count += (await web.request(method, path)).status_code != 429
+    return count
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "held", "gone"),
+    [
+        ("GET", "kv/jobs/lock?index=5", '[{"Session":"s"}]', Response('[{"Key":"jobs/lock"}]')),
+        ("GET", "kv/jobs?recurse&index=5", '[{},{"Session":"s"}]', Response(status_code=404)),
+        ("PUT", "session/renew/s", '[{"ID":"s"}]', Response(status_code=404)),
+    ],
+)
+async def test_a_reserve_ends_with_its_lock(mock_clock, web, backend, method, path, held, gone):
+    """Neither time nor an outage ends it."""
+    await web.put("kv/jobs/lock?acquire=s")
+    counts = []
+    for response in (Response(held), Response(status_code=500), gone, gone):
+        backend.response = response
+        counts.append(await admitted(web, mock_clock, method, path))
+
+    assert [15, 15, rate_limits.DOUBTS_MAX, 0] == counts
+
+
+async def test_other_requests_for_the_key_do_not_end_the_reserve(mock_clock, web):
+    """They have a few requests of their own at most."""
+    await web.put("kv/lock?acquire=s")
+
+    assert rate_limits.DOUBTS_MAX == await admitted(web, mock_clock, "PUT", "kv/lock")
+    assert 0 == await admitted(web, mock_clock, "GET", "kv/lock?raw&index=5")
+    assert (await web.get("kv/lock?index=5")).is_success
+    assert (await web.put("kv/lock?release=s")).is_success
+
+
+async def test_a_failed_attempt_to_lock_earns_no_reserve(mock_clock, web, backend):
+    """Its status is 200 too."""
+    backend.response = Response("false")
+    await web.put("kv/lock?acquire=s")
+
+    assert 0 == await admitted(web, mock_clock, "GET", "kv/lock?index=5")
