@@ -23,14 +23,14 @@ from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.queries.requests import GetQuery
 from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
 from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import NodeView
 from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.http.acl_json import identities_of, links_of, seconds_of
 from catalog.interfaces.http.bodies import Fields
-from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.from_json import check_state_of, node_of, query_of, service_of
 
 Json: TypeAlias = dict[str, Any]
 
@@ -167,7 +167,7 @@ class Consul:
             try:
                 if item := await make(row):
                     items.append(item)
-            except ValueError as error:
+            except (HttpError, ValueError) as error:
                 self.fail(kind, row[label], sentence(error))
         return items
 
@@ -177,10 +177,9 @@ class Consul:
         try:
             response = await self._http.request("PUT" if body else "GET", f"/v1/{path}", json=body)
         except (httpx.HTTPError, ssl.SSLError) as error:
-            why = str(error) or str(error.__cause__ or "") or type(error).__name__
             raise Failure(
-                f"Consul does not answer at {where}: {why}; check --from, and for TLS use "
-                f"https:// with --consul-ca, --consul-cert and --consul-key"
+                f"Consul does not answer at {where}: {_reason(error)}; check --from, and for TLS "
+                f"use https:// with --consul-ca, --consul-cert and --consul-key"
             ) from None
         if response.status_code == httpx.codes.NOT_FOUND and path != "acl/token/self":
             return None
@@ -200,7 +199,11 @@ class Consul:
                 if error.response.status_code != httpx.codes.CONFLICT:
                     raise
                 for one in reversed(error.response.json()["Errors"]):
-                    self.omit("keys", keys.pop(one["OpIndex"]), one["What"])
+                    key = keys.pop(one["OpIndex"])
+                    if "\N{REPLACEMENT CHARACTER}" in key:  # Consul lists invalid bytes so
+                        self.fail("keys", key, "its name is not UTF-8; rename it in Consul")
+                    else:
+                        self.omit("keys", key, one["What"])
             else:
                 return [one["KV"] for one in found["Results"]]
         return []
@@ -283,41 +286,20 @@ class Consul:
         if row["Session"] or row["Service"].get("Connect"):
             self.omit("queries", name, "it needs a session or the service mesh")
             return None
-        new = _query_of(Fields.of(row, "query"))
+        new = query_of(row["ID"], Fields.of(row, "query"))
         write = Write(SetQuery(new))
         return Item("queries", name, [write], GetQuery(new.id), lambda one: _is_among(new, [one]))
+
+
+def _reason(error: BaseException) -> str:
+    """Return the first text among an error and its causes; httpx has none for errors of TLS."""
+    cause = error.__cause__ or error.__context__
+    return str(error) or (_reason(cause) if cause else type(error).__name__)
 
 
 def _manages(row: Json) -> bool:
     """Return whether a token or a role has the policy that permits everything."""
     return any(one["ID"] == MANAGEMENT_ID for one in row.get("Policies") or ())
-
-
-def _query_of(fields: Fields) -> PreparedQuery:
-    service, template = fields.object("Service"), fields.object("Template")
-    failover = service.object("Failover")
-    targets = tuple(one.text("Datacenter") for one in failover.objects("Targets"))
-    return PreparedQuery(
-        fields.text("ID"),
-        QueryService(
-            service.text("Service"),
-            failover=Failover(failover.number("NearestN"), failover.texts("Datacenters") + targets),
-            only_passing=service.flag("OnlyPassing"),
-            near=service.text("Near"),
-            tags=service.texts("Tags"),
-            node_meta=service.pairs("NodeMeta"),
-            service_meta=service.pairs("ServiceMeta"),
-            ignore_check_ids=service.texts("IgnoreCheckIDs"),
-        ),
-        name=fields.text("Name"),
-        token=fields.text("Token"),
-        template=Template(
-            template.text("Type"), template.text("Regexp"), template.flag("RemoveEmptyTags")
-        )
-        if template.non_empty()
-        else None,
-        dns_ttl=fields.object("DNS").duration("TTL"),
-    )
 
 
 def _is_among(wanted: object, rows: Sequence[Any]) -> bool:

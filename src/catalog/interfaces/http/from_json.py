@@ -14,6 +14,7 @@ import json
 from collections.abc import Iterable
 from typing import Any, Final
 
+from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
 from catalog.features.services.checks import (
     AliasCheck,
     Check,
@@ -271,3 +272,51 @@ def check_state_of(fields: Fields, node: str) -> CheckState:
         kind=fields.text("Type") or kind,
         extensions={"Definition": json.dumps(stored, sort_keys=True)} if stored else {},
     )
+
+
+# Prepared queries.
+
+
+def query_of(query_id: str, fields: Fields) -> PreparedQuery:
+    """Return a prepared query."""
+    fields.only(field_names.QUERY)
+    template = fields.object("Template")
+    return PreparedQuery(
+        query_id,
+        _query_service(fields.object("Service")),
+        name=fields.text("Name"),
+        session=fields.text("Session"),
+        token=fields.text("Token"),
+        template=Template(
+            template.text("Type"), template.text("Regexp"), template.flag("RemoveEmptyTags")
+        )
+        if template.non_empty()
+        else None,
+        dns_ttl=fields.object("DNS").duration("TTL"),
+    )
+
+
+def _query_service(fields: Fields) -> QueryService:
+    fields.only(field_names.QUERY_SERVICE)
+    return QueryService(
+        fields.text("Service"),
+        failover=_failover(fields.object("Failover")),
+        only_passing=fields.flag("OnlyPassing"),
+        near=fields.text("Near"),
+        tags=fields.texts("Tags"),
+        node_meta=fields.pairs("NodeMeta"),
+        service_meta=fields.pairs("ServiceMeta"),
+        ignore_check_ids=fields.texts("IgnoreCheckIDs"),
+    )
+
+
+def _failover(fields: Fields) -> Failover:
+    """Return the failover; `Targets` are another way to write a list of data centres."""
+    fields.only(field_names.FAILOVER)
+    datacenters = fields.texts("Datacenters")
+    nearest, targets = fields.number("NearestN"), fields.objects("Targets")
+    if targets and (nearest or datacenters):
+        raise HttpError(400, "Targets cannot be populated with NearestN or Datacenters")
+    for one in targets:
+        one.only(field_names.FAILOVER_TARGET)
+    return Failover(nearest, datacenters or tuple(one.text("Datacenter") for one in targets))

@@ -9,11 +9,10 @@ from starlette.responses import Response
 
 from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
 from catalog.features.queries.table import DeleteQuery, SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService, Template
-from catalog.interfaces.http import field_names
-from catalog.interfaces.http.bodies import Fields, read_fields
+from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.from_json import query_of
 from catalog.interfaces.http.registry import read, write
 from catalog.interfaces.http.responses import empty
 from catalog.interfaces.http.to_json import health_entry, prepared_query
@@ -24,7 +23,7 @@ MISSING = "Missing query ID"
 
 async def create(call: Call) -> Response:
     """Create a query."""
-    query = _query(str(uuid.uuid4()), await read_fields(call.request))
+    query = query_of(str(uuid.uuid4()), await read_fields(call.request))
     await write(call, SetQuery(query))
     return call.json({"ID": query.id})
 
@@ -34,7 +33,7 @@ async def replace(call: Call) -> Response:
     query_id = call.part("query", missing=MISSING)
     if (await call.ask(GetQuery(query_id))).value is None:
         raise HttpError(404, "Query not found")
-    await write(call, SetQuery(_query(query_id, await read_fields(call.request))))
+    await write(call, SetQuery(query_of(query_id, await read_fields(call.request))))
     return empty()
 
 
@@ -91,47 +90,3 @@ async def explain(call: Call) -> Response:
     if query is None:
         raise HttpError(404, "Query not found")
     return call.json({"Query": prepared_query(query)}, headers=headers)
-
-
-def _query(query_id: str, fields: Fields) -> PreparedQuery:
-    fields.only(field_names.QUERY)
-    template = fields.object("Template")
-    return PreparedQuery(
-        query_id,
-        _service(fields.object("Service")),
-        name=fields.text("Name"),
-        session=fields.text("Session"),
-        token=fields.text("Token"),
-        template=Template(
-            template.text("Type"), template.text("Regexp"), template.flag("RemoveEmptyTags")
-        )
-        if template.non_empty()
-        else None,
-        dns_ttl=fields.object("DNS").duration("TTL"),
-    )
-
-
-def _service(fields: Fields) -> QueryService:
-    fields.only(field_names.QUERY_SERVICE)
-    return QueryService(
-        fields.text("Service"),
-        failover=_failover(fields.object("Failover")),
-        only_passing=fields.flag("OnlyPassing"),
-        near=fields.text("Near"),
-        tags=fields.texts("Tags"),
-        node_meta=fields.pairs("NodeMeta"),
-        service_meta=fields.pairs("ServiceMeta"),
-        ignore_check_ids=fields.texts("IgnoreCheckIDs"),
-    )
-
-
-def _failover(fields: Fields) -> Failover:
-    """Return the failover; `Targets` are another way to write a list of data centres."""
-    fields.only(field_names.FAILOVER)
-    datacenters = fields.texts("Datacenters")
-    nearest, targets = fields.number("NearestN"), fields.objects("Targets")
-    if targets and (nearest or datacenters):
-        raise HttpError(400, "Targets cannot be populated with NearestN or Datacenters")
-    for one in targets:
-        one.only(field_names.FAILOVER_TARGET)
-    return Failover(nearest, datacenters or tuple(one.text("Datacenter") for one in targets))

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 
 import httpx
 import pytest
+import trustme
 from attrs import evolve
+from starlette.responses import Response
 
 from catalog import STANDARD, PermissionDenied, Status
 from catalog.api import ScopedCatalog
@@ -15,8 +18,11 @@ from catalog.config.access import AccessConfig
 from catalog.features.acl.requests import ResolveToken, Tokens
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.connection import Local
-from catalog.interfaces.cli.consul import Consul
+from catalog.interfaces.cli.consul import ITEMS_MAX, Consul, open_consul
+from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.import_consul import Copy
+from catalog.interfaces.http.server import serve_http
+from catalog.interfaces.http.settings import HttpSettings
 from catalog.testing import open_cluster
 
 SECRET = "22222222-2222-2222-2222-222222222222"
@@ -30,6 +36,8 @@ def answers(monkeypatch):
 
     async def answer(_transport, request: httpx.Request) -> httpx.Response:
         status, body = answers[request.url.raw_path.decode()]
+        if callable(body):
+            status, body = body(json.loads(request.content))
         return httpx.Response(status, json=body)
 
     monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", answer)
@@ -64,7 +72,7 @@ def run(answers, root, capsys):
             await copy.run()
         copy.show(Local(json=True))
         output, progress = capsys.readouterr()
-        assert "keys: 4 of 4" in progress
+        assert "keys: {0} of {0}".format(len(answers["/v1/kv/?keys"][1])) in progress
         return json.loads(output)
 
     return run
@@ -110,6 +118,67 @@ async def test_a_copy_that_reads_differently_is_a_failure(autojump_clock, run, r
 
     monkeypatch.setattr(root, "read", forget)
     assert 4 == [one["kind"] for one in (await run())["failed"]].count("keys")
+
+
+async def test_a_consul_without_access_control_is_copied(autojump_clock, run, answers):
+    """It refuses all questions about tokens."""
+    answers |= {path: (401, "ACL support disabled") for path in answers if "/acl/" in path}
+
+    assert {"nodes": 2, "queries": 2, "keys": 4} == (await run())["copied"]
+
+
+async def test_keys_are_read_in_transactions_that_consul_accepts(autojump_clock, run, answers):
+    """One key is deleted meanwhile. The name of another is not UTF-8, which is a failure."""
+    keys = [f"key/{number}" for number in range(ITEMS_MAX + 2)]
+    missing = ["deleted", "not\N{REPLACEMENT CHARACTER}text"]
+
+    def transaction(operations):
+        names = [one["KV"]["Key"] for one in operations]
+        assert len(names) <= 64
+        errors = [
+            {"OpIndex": at, "What": f'key "{name}" doesn\'t exist'}
+            for at, name in enumerate(names)
+            if name in missing
+        ]
+        rows = [{"KV": {"Key": name, "Flags": 0, "Value": None}} for name in names]
+        return (409, {"Errors": errors}) if errors else (200, {"Results": rows})
+
+    answers |= {"/v1/kv/?keys": (200, missing + keys), "/v1/txn": (200, transaction)}
+    report = await run()
+
+    assert len(keys) == report["copied"]["keys"]
+    listed = report["omitted"], report["failed"]
+    assert missing == [one["name"] for some in listed for one in some if one["kind"] == "keys"]
+
+
+async def test_an_invalid_row_does_not_stop_the_import(autojump_clock, run, answers):
+    """Here a query has a field of a later Consul."""
+    answers["/v1/query"][1][1]["Service"]["Peer"] = "other"
+    report = await run()
+
+    assert ALL | {"queries": 1} == report["copied"]
+    assert "Service.Peer is not supported" in report["failed"][0]["why"]
+
+
+async def test_consul_is_reached_with_tls_and_a_client_certificate(nursery, tmp_path):
+    """An error says what is wrong with the certificate."""
+    authority, ca, own = trustme.CA(), tmp_path / "ca.pem", tmp_path / "own.pem"
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
+    serve = partial(serve_http, settings=HttpSettings(tls_cert=own, tls_key=own, tls_client_ca=ca))
+    _, port = await nursery.start(
+        serve, Response("ACL support disabled", 401), "https://127.0.0.1:0"
+    )
+
+    async def connect(trusted, certificate) -> None:
+        async with open_consul(f"127.0.0.1:{port}", None, trusted, certificate, certificate):
+            pass
+
+    await connect(ca, own)
+    with pytest.raises(Failure, match="--consul-cert"):
+        await connect(ca, None)
+    with pytest.raises(Failure, match="certificate verify failed"):
+        await connect(None, own)
 
 
 @pytest.mark.parametrize("holder", ["nobody", SECRET])
