@@ -10,11 +10,14 @@ import trio
 import trustme
 from cryptography import x509
 
-from catalog import STANDARD
+from catalog import STANDARD, Agent
 from catalog.api import ScopedCatalog
 from catalog.certificate_expiry import CertificateExpiry
 from catalog.cluster.requests import Metrics
 from catalog.features.history.requests import Overview
+from catalog.interfaces.cli.config_file import Settings
+from catalog.interfaces.cli.interfaces import start_interfaces
+from catalog.interfaces.http.settings import HttpSettings
 from catalog.testing import open_cluster
 from quorumkit.certificates import Certificates
 
@@ -72,3 +75,18 @@ async def test_operators_are_warned_until_the_certificate_is_renewed(
     )
     alerts = (Path(__file__).parents[2] / "deploy" / "alerts.yml").read_text()
     assert all("catalog_certificate_expiry_seconds" in text for text in (metrics, alerts))
+
+
+async def test_the_certificate_of_the_https_port_is_watched(tmp_path, autojump_clock, nursery):
+    """The port starts as it does in `catalog agent`."""
+    async with open_cluster(*STANDARD, servers=1, clients=0) as cluster:
+        agent, own = Agent(cluster.nodes["s1"]), tmp_path / "own.pem"
+        now = datetime.fromtimestamp(agent.node.wall_clock(), UTC)
+        issue(tmp_path, trustme.CA(), now + timedelta(days=20))
+        http = HttpSettings(tls_cert=own, tls_key=own)
+        settings = Settings(agent.node.config, https="127.0.0.1:0", http_settings=http)
+        await start_interfaces(agent, settings, nursery)
+        await trio.sleep(11)
+        (problem,) = (await agent.ask(Overview())).problems
+
+    assert problem.text.startswith("the certificate for HTTPS of s1 expires at")

@@ -18,7 +18,7 @@ from dns.rcode import Rcode
 from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.errors import TokenNotFound, Unavailable
-from catalog.features.acl import resolver
+from catalog.features.acl import resolver, server
 from catalog.features.acl.control import AccessControl
 from catalog.features.acl.requests import AgentToken, ChangeAccess, ResolveToken, SetAgentToken
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
@@ -67,10 +67,10 @@ def user(cluster, node: str, secret: str):
     return ScopedCatalog(cluster.nodes[node].with_token(secret))
 
 
-async def create(cluster, rules, secret: str) -> Token:
+async def create(cluster, rules, secret: str, expires: float | None = None) -> Token:
     """Create a token with these rules."""
     policy = Policy(str(uuid4()), f"for-{secret}", json.dumps(rules))
-    token = Token(str(uuid4()), secret, policies=[policy.id])
+    token = Token(str(uuid4()), secret, policies=[policy.id], expires=expires)
     for command in (SetPolicy(policy), SetToken(token)):
         assert (await user(cluster, "s1", ROOT).ask(ChangeAccess(command))).ok
     return token
@@ -179,6 +179,28 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
     await trio.sleep(5)
     with pytest.raises(TokenNotFound):
         await user(cluster, "c1", "old").ask(LocalServices())
+
+
+@pytest.mark.parametrize("end", ["deleted", "expired", "expired but not yet deleted"])
+async def test_a_stream_from_a_server_ends_with_its_token(
+    cluster, autojump_clock, monkeypatch, end
+):
+    """The client agent still has the token in its cache, so the server has to notice the end."""
+    monkeypatch.setattr(resolver, "time", trio.current_time)
+    monkeypatch.setattr(server, "time", trio.current_time if end == "expired" else lambda: 0.0)
+    rules = READ_NODES | {"service": {"db": {"policy": "read"}}}
+    expires = None if end == "deleted" else trio.current_time() + 5
+    token, root = await create(cluster, rules, "reader", expires), user(cluster, "s1", ROOT)
+    async with user(cluster, "c1", "reader").subscribe("db") as db:
+        await anext(db)
+        await root.register(Service("db", port=1))
+        assert 1 == (await anext(db)).instance.service.port
+        await trio.sleep(5)
+        if end == "deleted":
+            await delete(cluster, token)
+        await root.register(Service("db", port=2))
+        with trio.fail_after(5), pytest.raises(TokenNotFound):
+            await anext(db)
 
 
 async def test_a_server_that_has_not_caught_up_reports_no_permissions(
