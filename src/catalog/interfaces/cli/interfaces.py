@@ -21,7 +21,7 @@ from quorumkit.certificates import Certificates
 
 log = logging.getLogger("catalog")
 
-HTTP_MODULES = ("starlette", "httptools", "msgspec")
+HTTP_MODULES = ("httptools", "msgspec")
 """The modules of the extra `http`."""
 
 

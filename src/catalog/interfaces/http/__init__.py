@@ -8,7 +8,7 @@ For every request:
     unix_socket  a socket with an owner and a mode
     guard        checks of `Host` and `Origin`, and the limits of `rate_limits`
     settings     the settings of all these
-    app          the routes, one line each
+    app          the routes, one line each, and the way to their handlers
     endpoint     a request as its handler sees it
     options      parameters that all reads share: consistency, blocking, filter
     registry     reads and writes of the catalog, as all handlers make them

@@ -9,7 +9,6 @@ from __future__ import annotations
 import uuid
 
 import trio
-from starlette.responses import Response
 
 from catalog.features.acl.requests import Policies, Roles
 from catalog.features.acl.tables import DeletePolicy, DeleteRole, SetPolicy, SetRole
@@ -28,6 +27,7 @@ from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
+from catalog.interfaces.http.responses import Response
 
 # Policies.
 
@@ -53,7 +53,7 @@ async def _policy(call: Call, wanted: str) -> Response:
 
 async def create_policy(call: Call) -> Response:
     """Create a policy."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     if fields.text("ID"):
         raise HttpError(400, "Cannot specify the ID when creating a new policy")
     return await _set_policy(call, str(uuid.uuid4()), fields, cas=0)
@@ -62,7 +62,7 @@ async def create_policy(call: Call) -> Response:
 async def update_policy(call: Call) -> Response:
     """Replace a policy."""
     await _policy(call, id_of(call))  # it must exist
-    return await _set_policy(call, id_of(call), await read_fields(call.request))
+    return await _set_policy(call, id_of(call), await read_fields(call))
 
 
 async def _set_policy(
@@ -124,7 +124,7 @@ async def update_role(call: Call) -> Response:
 
 
 async def _set_role(call: Call, role_id: str, *, cas: int | None = None) -> Response:
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     new = AccessRole(
         role_id,
         fields.text("Name"),
@@ -160,10 +160,10 @@ async def template(call: Call) -> Response:
 async def preview(call: Call) -> Response:
     """Return the policy that a template makes for a name."""
     await call.ask(Policies())
-    name = (await read_fields(call.request)).text("Name")
+    name = (await read_fields(call)).text("Name")
     return call.json(preview_json(call.part("name", missing="Missing template name"), name))
 
 
 def _id_or_name(call: Call) -> str:
-    named = "name" in call.request.path_params
+    named = "name" in call.parts
     return call.part("name", missing="Missing name") if named else id_of(call)

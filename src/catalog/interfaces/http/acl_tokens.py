@@ -7,7 +7,6 @@ import uuid
 from typing import Final, NoReturn
 
 from attrs import evolve
-from starlette.responses import Response
 
 from catalog import HIDDEN, Access
 from catalog.features.acl.requests import (
@@ -43,7 +42,7 @@ from catalog.interfaces.http.bodies import Fields, read_fields, read_list
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read
-from catalog.interfaces.http.responses import empty, read_headers
+from catalog.interfaces.http.responses import Response, read_headers
 
 TTL_SECONDS: Final = (60.0, 86400.0)
 """The shortest and the longest life of a token that expires, as in Consul."""
@@ -63,7 +62,7 @@ AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
 
 async def bootstrap(call: Call) -> Response:
     """Create the first token."""
-    secret = (await read_fields(call.request)).text("BootstrapSecret")
+    secret = (await read_fields(call)).text("BootstrapSecret")
     created = await call.ask(Bootstrap(secret and _uuid(secret, "BootstrapSecret")))
     resolved = await call.site.catalog.ask(
         ResolveToken(acl_token=created.secret, datacenter=call.datacenter)
@@ -122,7 +121,7 @@ async def token(call: Call) -> Response:
 
 async def create_token(call: Call) -> Response:
     """Create a token; IDs that the client does not choose are random."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     secret = fields.text("SecretID") or str(uuid.uuid4())
     new = Token(
         fields.text("AccessorID") or str(uuid.uuid4()),
@@ -136,7 +135,7 @@ async def create_token(call: Call) -> Response:
 
 async def update_token(call: Call) -> Response:
     """Replace the description and the links of a token."""
-    accessor, fields = id_of(call), await read_fields(call.request)
+    accessor, fields = id_of(call), await read_fields(call)
     old = (await call.ask(ResolveToken(accessor))).token
     secret = fields.text("SecretID")
     if old.secret == HIDDEN:  # the caller may only read tokens; the servers will say so
@@ -156,7 +155,7 @@ async def clone(call: Call) -> Response:
         roles=[one for one in old.roles if one in existing],
         accessor=str(uuid.uuid4()),
         secret=str(uuid.uuid4()),
-        description=(await read_fields(call.request)).text("Description"),
+        description=(await read_fields(call)).text("Description"),
         created=time.time(),
     )
     return await _set_token(call, new, cas=0)
@@ -241,7 +240,7 @@ async def login(call: Call) -> NoReturn:
 
 async def authorize(call: Call) -> Response:
     """Return for each question whether the token may do it."""
-    asked = await read_list(call.request, "Request")
+    asked = await read_list(call, "Request")
     questions = tuple(
         Question(one.text("Resource"), Access(one.text("Access")), one.text("Segment"))
         for one in asked
@@ -266,8 +265,8 @@ async def set_agent_token(call: Call) -> Response:
     kind = AGENT_TOKENS.get(name)
     if kind is None:
         raise HttpError(404, f"Token {name!r} is unknown")
-    await call.ask(SetAgentToken(kind, (await read_fields(call.request)).text("Token")))
-    return empty()
+    await call.ask(SetAgentToken(kind, (await read_fields(call)).text("Token")))
+    return Response()
 
 
 async def change(call: Call, command: AccessCommand) -> None:

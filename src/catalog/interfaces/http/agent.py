@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 from attrs import evolve
-from starlette.responses import Response
 
 from catalog.errors import NotRegistered
 from catalog.features.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
@@ -33,7 +32,7 @@ from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_of, service_of
 from catalog.interfaces.http.options import parse_bool
 from catalog.interfaces.http.registry import filter_of
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import TEXT, Response
 from catalog.interfaces.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
 from catalog.limits import INTERVAL_SECONDS_MIN
 
@@ -67,7 +66,9 @@ async def one_service(call: Call) -> Response:
         wait = max(left, INTERVAL_SECONDS_MIN)
         found = await _service(call, unlike=found, wait=wait)
         body, digest = _hashed(call, found)
-    return call.json(body | {"ContentHash": digest}, headers={"X-Consul-ContentHash": digest})
+    return call.json(
+        body | {"ContentHash": digest}, headers={b"x-consul-contenthash": digest.encode()}
+    )
 
 
 def _hashed(call: Call, one: Service) -> tuple[Json, str]:
@@ -89,7 +90,7 @@ async def _service(
 
 async def register_service(call: Call) -> Response:
     """Register a service with its checks."""
-    new = service_of(await read_fields(call.request))
+    new = service_of(await read_fields(call))
     replace = call.flag("replace-existing-checks")
     if not replace:
         new = _with_checks_of(await call.ask(LocalService(new.id)), new)
@@ -99,7 +100,7 @@ async def register_service(call: Call) -> Response:
             ours = one.service is not None and one.service.id == new.id
             if ours and one.state.id not in new.named_checks():
                 await call.ask(DeregisterLocalCheck(one.state.id))
-    return empty()
+    return Response()
 
 
 def _with_checks_of(old: Service | None, new: Service) -> Service:
@@ -113,7 +114,7 @@ def _with_checks_of(old: Service | None, new: Service) -> Service:
 async def deregister_service(call: Call) -> Response:
     """Remove a service with its checks."""
     await call.ask(Deregister(call.part("service", missing=MISSING_SERVICE)))
-    return empty()
+    return Response()
 
 
 async def maintain_service(call: Call) -> Response:
@@ -132,7 +133,7 @@ async def _maintain(call: Call, service_id: str) -> Response:
         raise HttpError(400, "Missing value for enable")
     wanted = Maintain(service_id, parse_bool(enable, what="enable"), call.text("reason"))
     await call.ask(wanted)
-    return empty()
+    return Response()
 
 
 # Checks.
@@ -151,7 +152,7 @@ def _check_json(call: Call, one: LocalCheck) -> Json:
 
 async def register_check(call: Call) -> Response:
     """Register a check of the node, or of one of the agent's services."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     name = fields.text("Name")
     if not name:
         raise HttpError(400, "Missing check name: nothing was registered")
@@ -159,13 +160,13 @@ async def register_check(call: Call) -> Response:
     if not new.id:
         new = evolve(new, id=name)
     await call.ask(RegisterLocalCheck(new, fields.text("ServiceID")))
-    return empty()
+    return Response()
 
 
 async def deregister_check(call: Call) -> Response:
     """Remove a check."""
     await call.ask(DeregisterLocalCheck(call.part("check", missing=MISSING_CHECK)))
-    return empty()
+    return Response()
 
 
 async def pass_(call: Call) -> Response:
@@ -185,7 +186,7 @@ async def fail(call: Call) -> Response:
 
 async def update(call: Call) -> Response:
     """Set a TTL check to the status in the body."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     status = UPDATES.get(fields.text("Status"))
     if status is None:
         raise HttpError(400, f"Invalid check status: {fields.text('Status')!r}")
@@ -200,7 +201,7 @@ async def _report(call: Call, status: Status, note: str) -> Response:
         if any(one.state.id == check_id for one in await call.ask(LocalChecks())):
             raise HttpError(500, f"CheckID {check_id!r} does not have associated TTL") from None
         raise
-    return empty()
+    return Response()
 
 
 # Health of services, for load balancers that only look at the status of the response.
@@ -230,9 +231,9 @@ async def health_by_name(call: Call) -> Response:
 
 
 def _text_or_json(call: Call, status: int, text: str, body: object) -> Response:
-    accepted = call.request.headers.get("accept", "")
-    if call.text("format") == "text" or accepted.startswith("text/plain"):
-        return Response(text, status, media_type="text/plain")
+    accepted = call.header(b"accept")
+    if call.text("format") == "text" or accepted.startswith(b"text/plain"):
+        return Response(text.encode(), status, media_type=TEXT)
     return call.json(body, status=status)
 
 

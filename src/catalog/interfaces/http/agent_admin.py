@@ -5,8 +5,6 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from starlette.responses import Response
-
 from catalog.cluster.requests import (
     AgentInfo,
     ForceLeave,
@@ -28,7 +26,7 @@ from catalog.interfaces.filters import ANY_KEY
 from catalog.interfaces.http.endpoint import Call, Site
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import filter_of
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import Response
 from catalog.interfaces.http.status import leader_address
 from catalog.interfaces.http.to_json import CONSUL_VERSION
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
@@ -41,7 +39,7 @@ STATUS: Final = {
     MemberHealth.FAILED: 4,
 }
 """Serf's numbers, which count a suspect member as alive."""
-PROMETHEUS: Final = "text/plain; version=0.0.4"
+PROMETHEUS: Final = b"text/plain; version=0.0.4"
 PROTOCOL: Final = {
     "ProtocolMin": 1,
     "ProtocolMax": 5,
@@ -163,20 +161,20 @@ async def join(call: Call) -> Response:
     if address.count(":") != 1 and "]:" not in address:  # it has no port
         address = format_address((address.strip("[]"), PORT_WAN if wan else PORT))
     await call.ask(JoinWan((address,)) if wan else JoinGossip((address,)))
-    return empty()
+    return Response()
 
 
 async def leave(call: Call) -> Response:
     """Leave the cluster; the response comes after the agent has left."""
     await call.ask(Leave())
-    return empty()
+    return Response()
 
 
 async def force_leave(call: Call) -> Response:
     """Treat a failed agent as one that left; `?wan`: a server, by `name.datacenter`."""
     name = call.part("node", missing="Missing node name")
     await call.ask(ForceLeaveWan(name) if call.flag("wan") else ForceLeave(name))
-    return empty()
+    return Response()
 
 
 async def reload(call: Call) -> Response:
@@ -187,7 +185,7 @@ async def reload(call: Call) -> Response:
         raise HttpError(500, f"the configuration was not reloaded: {error}") from None
     except ValueError:
         pass  # the agent runs without a configuration file
-    return empty()
+    return Response()
 
 
 async def version(call: Call) -> Response:
@@ -200,9 +198,9 @@ async def metrics(call: Call) -> Response:
     """Return a few gauges as JSON, or all metrics in the format of Prometheus."""
     if call.text("format") == "prometheus":
         try:
-            return Response(await call.ask(Metrics()), media_type=PROMETHEUS)
+            return Response((await call.ask(Metrics())).encode(), media_type=PROMETHEUS)
         except ValueError as error:  # the extra is not installed: Consul's response when disabled
-            return empty(headers={"X-Consul-Reason": str(error)})
+            return Response(headers={b"x-consul-reason": str(error).encode()})
     info = (await call.ask(InspectAgent())).info
     numbers = {
         "members": info.members,

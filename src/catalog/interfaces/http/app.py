@@ -1,16 +1,22 @@
-"""The routes: one line for each path, its handlers by method."""
+"""The ASGI app: its routes, and the way from a request to its handler and back.
+
+Every exception that a handler raises becomes a status and a sentence here. A blocking query ends as
+soon as its client disconnects.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
+import logging
+import re
+from functools import lru_cache
 from typing import Final
+from urllib.parse import parse_qs
 
-from starlette.convertors import PathConvertor, register_url_convertor
-from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
-from starlette.routing import Route
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
+import trio
+from attrs import evolve
 
+from catalog import Catalog, take_turn
+from catalog.errors import CatalogError
 from catalog.interfaces.http import (
     acl_policies,
     acl_tokens,
@@ -34,12 +40,23 @@ from catalog.interfaces.http import (
     status,
     txn,
 )
-from catalog.interfaces.http.endpoint import Endpoint, Handler, Site
-from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.responses import error_response
-from catalog.interfaces.http.ui import page_routes
+from catalog.interfaces.http.endpoint import Call, Handler, Site
+from catalog.interfaces.http.errors import HttpError, http_error_of
+from catalog.interfaces.http.options import OPTION_HEADERS, Options, read_options
+from catalog.interfaces.http.responses import (
+    ASGIApp,
+    Receive,
+    Response,
+    Scope,
+    Send,
+    error_response,
+)
+from catalog.interfaces.http.ui import Pages
 
-METHODS: Final = ("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH", "TRACE")
+log = logging.getLogger("catalog")
+
+PARSED_MAX: Final = 128
+"""Query strings whose parameters and options are kept, because clients repeat them."""
 
 ROUTES: Final[dict[str, dict[str, Handler]]] = {
     # Keys, sessions, transactions.
@@ -189,72 +206,119 @@ ROUTES: Final[dict[str, dict[str, Handler]]] = {
     "peering": {"POST": disabled.peering},
     "peerings": {"GET": disabled.peering},
 }
+"""The first route that matches counts. Each has at most one part in braces, which contains slashes
+only if it ends with `:path`."""
 
-
-class WholePath(PathConvertor):
-    """The rest of a path. Starlette's `path` drops a line break at its end: that is another key."""
-
-    regex = "(?s:.*)"
-
-
-register_url_convertor("whole_path", WholePath())
+PART: Final = re.compile(r"\{(\w+)(:path)?\}")
 
 
 def build_app(site: Site) -> ASGIApp:
     """Return Consul's HTTP API in front of an agent."""
-    routes = [
-        Route(
-            f"/v1/{path}".replace(":path}", ":whole_path}"),
-            Endpoint(site, handlers, local=path.startswith("agent/")),
-            methods=METHODS,
-        )
-        for path, handlers in ROUTES.items()
-    ]
-    routes.append(Route("/", RedirectResponse("ui/") if site.ui else _greeting))
-    routes += page_routes(enabled=site.ui)
-    return Router(routes)
+    return App(site)
 
 
-class Router:
-    """An ASGI app that passes each request to the first route that matches its path."""
+def pattern_of(route: str) -> str:
+    """Return the regular expression for a route; it has one group, for the part in braces."""
+    return PART.sub(lambda part: "(.*)" if part[2] else "([^/]+)", route) + "()" * (
+        "{" not in route
+    )
 
-    def __init__(self, routes: list[Route]) -> None:
-        self._sections: dict[str, list[Route]] = {}
-        for route in routes:
-            self._sections.setdefault(_section(route.path), []).append(route)
+
+class App:
+    """Passes each request to the handler for its path and method."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._pages = Pages(enabled=site.ui)
+        self._paths = re.compile(f"/v1/(?:{'|'.join(map(pattern_of, ROUTES))})", re.DOTALL)
+        self._routes = [
+            (handlers, part[1] if (part := PART.search(route)) else "", route.startswith("agent/"))
+            for route, handlers in ROUTES.items()
+        ]
+        """For each group of `_paths`: the handlers, its name, and whether it concerns the agent."""
+        self._parsed = lru_cache(PARSED_MAX)(self._parse)
+        self._policy = site.default_policy.encode()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Respond to a request. After a bug that is status 500, and the server logs the error."""
+        """Respond to a request."""
         if scope["type"] != "http":
             await _without_request(scope, receive, send)
             return
-        started = False
+        found = self._find(scope, receive)
+        if isinstance(found, Response):
+            await self._finished(found, scope)(scope, receive, send)
+            return
+        handler, call = found
+        waits = call.options.index or "hash" in call.params or handler is monitor.monitor
+        if waits and scope["method"] == "GET":
+            await self._respond_while_connected(handler, call, send)
+        else:
+            await self._respond(handler, call, send)
 
-        def note_start(message: Message) -> Awaitable[None]:
-            nonlocal started
-            started = True
-            return send(message)
-
+    def _find(self, scope: Scope, receive: Receive) -> tuple[Handler, Call] | Response:
+        """Return the handler of a request with its argument, or the response if there is none."""
+        path, method = scope["path"].removeprefix(scope.get("root_path", "")), scope["method"]
+        match = self._paths.fullmatch(path)
+        if match is None or (group := match.lastindex) is None:
+            return self._pages.respond(path, scope)
+        handlers, name, is_local = self._routes[group - 1]
+        if (handler := handlers.get(method)) is None:
+            error = HttpError(405, f"method {method} not allowed")
+            response = Response() if method == "OPTIONS" else error_response(error)
+            response.headers[b"allow"] = ",".join(("OPTIONS", *handlers)).encode()
+            return response
+        headers = tuple([(key, value) for key, value in scope["headers"] if key in OPTION_HEADERS])
         try:
-            await self._find(scope)(scope, receive, note_start)
+            parsed = self._parsed(scope["query_string"], headers, is_local)
+        except (ValueError, TypeError) as error:
+            return error_response(http_error_of(error))
+        return handler, Call(self._site, scope, receive, {name: match[group]}, *parsed)
+
+    def _parse(
+        self,
+        query: bytes,
+        headers: tuple[tuple[bytes, bytes], ...],
+        is_local: bool,  # noqa: FBT001 - a keyword makes the cache slower
+    ) -> tuple[dict[str, list[str]], Options, Catalog]:
+        params = parse_qs(query.decode("latin-1"), keep_blank_values=True)
+        first = {name.decode(): value.decode("latin-1") for name, value in reversed(headers)}
+        options = read_options(params, first)
+        options = evolve(options, datacenter=None) if is_local else options
+        return params, options, self._site.catalog_for(options)
+
+    async def _respond(self, handler: Handler, call: Call, send: Send) -> None:
+        """Send the handler's response. After a bug that is status 500, and the server logs it."""
+        scope = call.scope
+        try:
+            response = await handler(call)
+        except HttpError as error:
+            response = error_response(error)
+        except (CatalogError, ValueError, TypeError) as error:
+            response = error_response(http_error_of(error))
         except Exception as error:
-            if not started:
-                text = f"internal error: {type(error).__name__}, see the log"
-                await error_response(HttpError(500, text))(scope, receive, send)
+            text = f"internal error: {type(error).__name__}, see the log"
+            await error_response(HttpError(500, text))(scope, call.receive, send)
             raise
+        await self._finished(response, scope)(scope, call.receive, send)
 
-    def _find(self, scope: Scope) -> ASGIApp:
-        path = scope["path"].removeprefix(scope.get("root_path", ""))
-        for route in self._sections.get(_section(path), ()):
-            if match := route.path_regex.match(path):
-                scope["path_params"] = match.groupdict()
-                return route.handle
-        return error_response(HttpError(404, "Invalid URL path: not a recognized endpoint"))
+    def _finished(self, response: Response, scope: Scope) -> Response:
+        response.headers[b"x-consul-default-acl-policy"] = self._policy
+        log.debug("http: %s %s: %s", scope["method"], scope["path"], response.status)
+        return response
 
+    async def _respond_while_connected(self, handler: Handler, call: Call, send: Send) -> None:
+        """Respond, which may take minutes, unless the client disconnects before."""
 
-def _section(path: str) -> str:
-    """Return the word after `/v1/`; all other paths are in one section."""
-    return path.split("/", 3)[2] if path.startswith("/v1/") else ""
+        async def watch() -> None:
+            while (await call.receive())["type"] != "http.disconnect":
+                pass
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            await self._respond(handler, call, send)
+            await take_turn()  # first the others that the same change has woken get their responses
+            nursery.cancel_scope.cancel()
 
 
 async def _without_request(scope: Scope, receive: Receive, send: Send) -> None:
@@ -264,8 +328,3 @@ async def _without_request(scope: Scope, receive: Receive, send: Send) -> None:
         return
     for _ in ("startup", "shutdown"):
         await send({"type": (await receive())["type"] + ".complete"})
-
-
-async def _greeting(_: Request) -> Response:
-    """Return 200 where Consul has its web pages, because health checks use this path."""
-    return Response("Consul Agent: UI disabled.", media_type="text/plain")

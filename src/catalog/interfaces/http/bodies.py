@@ -9,15 +9,18 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import aclosing
-from typing import Any, Final
+from contextlib import nullcontext
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
-from attrs import frozen
-from starlette.requests import Request
+from attrs import define
 
 from catalog.interfaces.http.durations import parse_duration
 from catalog.interfaces.http.errors import HttpError
+
+if TYPE_CHECKING:
+    from catalog.interfaces.http.endpoint import Call
 
 BODY_BYTES_MAX: Final = 2 * 1024 * 1024
 """Size of a JSON body: that of a transaction holds its values as base64."""
@@ -27,10 +30,14 @@ NUMBER_MAX: Final = 2**64 - 1
 """Numbers above this are refused: JSON can express numbers that no float can hold."""
 DEPTH_MAX: Final = 32
 """Levels of objects and lists; the definition of a service needs six."""
+CLIENT_CLOSED: Final = 499
+"""Status of a request whose client disconnected; no client receives it."""
+ARRIVED: Final = "catalog.arrived"
+"""A key of the ASGI scope: true if the server has the whole body already, so it needs no timer."""
 DEFAULT_ONLY: Final = {"namespace", "partition", "peername"}
 
 
-@frozen
+@define
 class Fields:
     """An object that a client sent; each method returns the value of one field.
 
@@ -53,12 +60,12 @@ class Fields:
         """
         if value is None:
             value = {}
-        if not isinstance(value, Mapping):
+        if not isinstance(value, (dict, Mapping)):
             raise HttpError(400, f"Request decode failed: {where} must be an object")
         return cls(where, {_plain(key): one for key, one in value.items()}, value)
 
     def __contains__(self, name: str) -> bool:
-        return self._values.get(_plain(name)) is not None
+        return self._values.get(_field(name)) is not None
 
     def only(self, names: frozenset[str]) -> None:
         """Refuse other fields than these (see `field_names`), and features of Consul Enterprise.
@@ -74,7 +81,7 @@ class Fields:
 
     def is_set(self, name: str) -> bool:
         """Return whether a field has a value that is not empty, zero or false."""
-        return bool(self._values.get(_plain(name)))
+        return bool(self._values.get(_field(name)))
 
     def path(self, name: str) -> str:
         """Return the path of a field in the body, for error messages."""
@@ -82,7 +89,7 @@ class Fields:
 
     def any(self, name: str) -> object:
         """Return a value as it was sent."""
-        value: object = self._values.get(_plain(name))
+        value: object = self._values.get(_field(name))
         return value
 
     def non_empty(self, *, without: Iterable[str] = ()) -> dict[str, Any]:
@@ -156,7 +163,7 @@ class Fields:
 
     def object(self, name: str) -> Fields:
         """Return an object; a missing one is empty."""
-        return Fields.of(self._values.get(_plain(name)), self.path(name))
+        return Fields.of(self._values.get(_field(name)), self.path(name))
 
     def named(self, name: str) -> Iterator[tuple[str, Fields]]:
         """Yield the names and values of an object of objects."""
@@ -166,7 +173,7 @@ class Fields:
 
     def duration(self, name: str) -> float | None:
         """Return a duration in seconds, or `None` if the field is missing or empty."""
-        value = self._values.get(_plain(name))
+        value = self._values.get(_field(name))
         if value is None or value == "":
             return None
         try:
@@ -175,7 +182,7 @@ class Fields:
             raise HttpError(400, f"Request decode failed: {error}") from None
 
     def _take(self, name: str, kind: Any, what: str, default: Any) -> Any:
-        value = self._values.get(_plain(name))
+        value = self._values.get(_field(name))
         if value is None:
             return default
         if not isinstance(value, kind) or (isinstance(value, int) and abs(value) > NUMBER_MAX):
@@ -191,8 +198,12 @@ def _plain(name: str) -> str:
     return name.replace("_", "").lower()
 
 
+_field: Final = lru_cache(maxsize=1024)(_plain)
+"""`_plain` for the names that handlers ask for, which are always the same."""
+
+
 async def read_bytes(
-    request: Request,
+    call: Call,
     *,
     limit: int,
     what: str = "Request body",
@@ -204,43 +215,42 @@ async def read_bytes(
         HttpError: it is larger than `limit` bytes, or did not arrive within `seconds`.
 
     """
-    too_large = f"{what} too large, max size: {limit} bytes"
-    if int(request.headers.get("content-length", 0)) > limit:
-        raise HttpError(413, too_large)
-    parts, size = [], 0
-    with trio.move_on_after(seconds):
-        async with aclosing(request.stream()) as stream:
-            async for part in stream:
-                size += len(part)
-                if size > limit:
-                    raise HttpError(413, too_large)
-                parts.append(part)
-        return b"".join(parts)
+    parts, size, announced = [], 0, int(call.header(b"content-length") or 0)
+    with nullcontext() if call.scope.get(ARRIVED) else trio.move_on_after(seconds):
+        while size <= limit and announced <= limit:
+            message = await call.receive()
+            if message["type"] == "http.disconnect":
+                raise HttpError(CLIENT_CLOSED, f"{what} not complete")
+            parts.append(message.get("body", b""))
+            size += len(parts[-1])
+            if size <= limit and not message.get("more_body"):
+                return b"".join(parts)
+        raise HttpError(413, f"{what} too large, max size: {limit} bytes")
     raise HttpError(408, f"{what} not complete after {seconds:g} s")
 
 
-async def read_fields(request: Request) -> Fields:
+async def read_fields(call: Call) -> Fields:
     """Return the object in the body; an empty body is an empty object."""
-    return Fields.of(await _read_json(request), "")
+    return Fields.of(await _read_json(call), "")
 
 
-async def read_list(request: Request, what: str) -> tuple[Fields, ...]:
+async def read_list(call: Call, what: str) -> tuple[Fields, ...]:
     """Return the list of objects in the body."""
-    value = await _read_json(request)
+    value = await _read_json(call)
     if not isinstance(value, list):
         raise HttpError(400, "Request decode failed: the body must be a list of objects")
     return tuple(Fields.of(one, f"{what}[{at}]") for at, one in enumerate(value))
 
 
-async def _read_json(request: Request) -> Any:
-    body = await read_bytes(request, limit=BODY_BYTES_MAX)
+async def _read_json(call: Call) -> Any:
+    body = await read_bytes(call, limit=BODY_BYTES_MAX)
     if not body.strip():
         return None
     try:
         value = json.loads(body)
     except (ValueError, RecursionError) as error:
         raise HttpError(400, f"Request decode failed: {error}") from None
-    if _depth(value) > DEPTH_MAX:
+    if body.count(b"{") + body.count(b"[") > DEPTH_MAX and _depth(value) > DEPTH_MAX:
         raise HttpError(400, f"Request decode failed: more than {DEPTH_MAX} levels of objects")
     return value
 

@@ -7,7 +7,6 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from attrs import evolve
-from starlette.responses import Response
 
 from catalog import Command, Consistency, Transaction
 from catalog.features.services.commands import (
@@ -19,18 +18,19 @@ from catalog.features.services.commands import (
     RegisterService,
 )
 from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
-from catalog.features.services.values import Instance
+from catalog.features.services.values import Instance, NodeView
 from catalog.interfaces.http import field_names
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import filter_of, near_of, read, respond_list, write
-from catalog.interfaces.http.responses import in_steps
+from catalog.interfaces.http.responses import Response, in_steps
 from catalog.interfaces.http.to_json import (
     CATALOG_SERVICE_FIELDS,
     NODE_FIELDS,
     SERVICE_FIELDS,
+    Json,
     catalog_service,
     node,
     node_services,
@@ -42,7 +42,7 @@ ID_PREFIX: Final = re.compile(r"(?:[0-9a-f]{2}-?){1,16}", re.IGNORECASE)
 
 async def register(call: Call) -> Response:
     """Register a node, a service and checks without an agent: everything or nothing."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     call = _addressed(call, fields)
     fields.only(field_names.REGISTRATION)
     name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
@@ -62,7 +62,7 @@ async def register(call: Call) -> Response:
 
 async def deregister(call: Call) -> Response:
     """Remove a check, a service or a whole node; it is not an error if it does not exist."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     call = _addressed(call, fields)
     fields.only(field_names.DEREGISTRATION)
     name = fields.text("Node")
@@ -79,8 +79,10 @@ async def deregister(call: Call) -> Response:
 
 def _addressed(call: Call, fields: Fields) -> Call:
     """Return the call with the data centre that its body names, if any."""
-    datacenter = fields.text("Datacenter") or call.options.datacenter
-    return evolve(call, options=evolve(call.options, datacenter=datacenter))
+    if not (datacenter := fields.text("Datacenter")):
+        return call
+    options = evolve(call.options, datacenter=datacenter)
+    return evolve(call, options=options, catalog=call.site.catalog_for(options))
 
 
 async def datacenters(call: Call) -> Response:
@@ -91,12 +93,11 @@ async def datacenters(call: Call) -> Response:
 async def nodes(call: Call) -> Response:
     """Return all nodes."""
     request = Nodes(instances=False, near=near_of(call), node_meta=call.options.node_meta)
-    return await respond_list(
-        call,
-        request,
-        lambda views: (node(view.node, agent=view.health is not None) for view in views),
-        NODE_FIELDS,
-    )
+    return await respond_list(call, request, iter, NODE_FIELDS, each=_node_of_view)
+
+
+def _node_of_view(view: NodeView) -> Json:
+    return node(view.node, agent=view.health is not None)
 
 
 async def services(call: Call) -> Response:
@@ -104,7 +105,7 @@ async def services(call: Call) -> Response:
     passes = filter_of(call, CATALOG_SERVICE_FIELDS)
     if passes is None:
         found, headers = await read(call, Services(node_meta=call.options.node_meta))
-        return call.json({name: list(tags) for name, tags in found.items()}, headers=headers)
+        return call.json(found, headers=headers)
     views, headers = await read(call, Nodes(node_meta=call.options.node_meta))
     tags: dict[str, set[str]] = {}
 

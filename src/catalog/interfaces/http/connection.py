@@ -19,11 +19,11 @@ from typing import Final
 from urllib.parse import unquote
 
 import trio
-from starlette.types import ASGIApp, Message, Scope
 
 from catalog import take_turn
+from catalog.interfaces.http.bodies import ARRIVED
 from catalog.interfaces.http.parser import Incoming, Parser
-from catalog.interfaces.http.responses import error_response
+from catalog.interfaces.http.responses import WITHOUT_BODY, ASGIApp, Message, Scope, error_response
 
 log = logging.getLogger("catalog")
 
@@ -42,7 +42,6 @@ REST_SECONDS: Final = 1.0
 
 ASGI: Final = {"version": "3.0", "spec_version": "2.3"}
 STATUS_LINES: Final = {one.value: f"HTTP/1.1 {one} {one.phrase}".encode() for one in HTTPStatus}
-WITHOUT_BODY: Final = (204, 304)
 
 
 class DirectStream(trio.abc.Stream):
@@ -109,6 +108,8 @@ class Connection:
         self._scope = {**scope, "type": "http", "asgi": ASGI, "root_path": ""}
         self._parser = Parser()
         self._life = trio.CancelScope()
+        self._idle_since = inf
+        """The time since which the headers of a request are awaited."""
         self._begin(Incoming())
 
     def _begin(self, request: Incoming) -> None:
@@ -121,7 +122,9 @@ class Connection:
     async def run(self) -> None:
         """Respond to requests until the connection has to end."""
         parser = self._parser
-        with self._life:
+        async with trio.open_nursery() as nursery:
+            self._life = nursery.cancel_scope
+            nursery.start_soon(self._end_when_idle)
             while await self._next_request():
                 try:
                     await self._app(self._scope_of(self._request), self._receive, self._send)
@@ -132,6 +135,14 @@ class Connection:
             if parser.error is not None and not self._started:
                 self._begin(Incoming(complete=True))
                 await error_response(parser.error)(self._scope, self._receive, self._send)
+            self._life.cancel()
+
+    async def _end_when_idle(self) -> None:
+        """Enforce `IDLE_SECONDS`. A deadline for each request would take a tenth of its time."""
+        while trio.current_time() < self._idle_since + IDLE_SECONDS:
+            since = min(self._idle_since, trio.current_time())
+            await trio.sleep_until(since + IDLE_SECONDS)
+        self._life.cancel()
 
     async def _next_request(self) -> bool:
         """Wait for the headers of a request; return false if none will come."""
@@ -140,11 +151,11 @@ class Connection:
             await take_turn()
         else:
             self._started = False
-            self._life.deadline = trio.current_time() + IDLE_SECONDS
+            self._idle_since = trio.current_time()
             while not requests:
                 if not await self._read():
                     return False
-            self._life.deadline = inf
+            self._idle_since = inf
         self._begin(requests.popleft())
         return True
 
@@ -158,6 +169,7 @@ class Connection:
             "raw_path": path,
             "query_string": query,
             "headers": request.headers,
+            ARRIVED: request.complete,
         }
 
     async def _read(self) -> bool:
@@ -227,7 +239,10 @@ class Connection:
         """Make the head of the response. That of a stream is sent at once: its body may be late."""
         request = self._request
         streamed = b"content-length" not in dict(headers) and status not in WITHOUT_BODY
-        if not (request.complete or streamed or request.expects_continue):
+        # A stream or a blocking query has a second task that reads, to notice a disconnect.
+        if not (
+            request.complete or streamed or request.expects_continue or request.method == "GET"
+        ):
             await self._skip_body()
         line = STATUS_LINES.get(status) or b"HTTP/1.1 %d " % status
         lines = [line, *map(b": ".join, headers), _date(int(time.time()))]

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from starlette.responses import Response
-
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import Response
 from catalog.interfaces.http.to_json import COORDINATE_FIELDS, Json, coordinate
 from catalog.wan.requests import Datacenters, WanServer
 
@@ -57,9 +55,9 @@ async def node(call: Call) -> Response:
 
 async def update(call: Call) -> Response:
     """Store the coordinate of a node."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     await write(call, SetCoordinates((_coordinate(fields),)))
-    return empty()
+    return Response()
 
 
 def _coordinate(fields: Fields) -> Coordinate:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from starlette.responses import Response
-
 from catalog.interfaces.http.endpoint import Call, Handler
 from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.responses import Response
 
 
 def _handler(status: int, text: str) -> Handler:

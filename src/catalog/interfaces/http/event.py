@@ -7,12 +7,11 @@ from typing import Any
 from uuid import UUID
 
 import trio
-from starlette.responses import Response
 
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
-from catalog.interfaces.http.responses import read_headers
+from catalog.interfaces.http.responses import Response, read_headers
 from catalog.limits import INTERVAL_SECONDS_MIN
 
 PAYLOAD_BYTES_MAX = 512
@@ -23,7 +22,7 @@ async def fire(call: Call) -> Response:
     """Send an event to all agents."""
     request = FireEvent(
         call.part("name", missing="Missing name"),
-        await read_bytes(call.request, limit=PAYLOAD_BYTES_MAX, what="Event payload"),
+        await read_bytes(call, limit=PAYLOAD_BYTES_MAX, what="Event payload"),
         call.text("node"),
         call.text("service"),
         call.text("tag"),

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import logging
 import socket
+from collections.abc import Awaitable
 from fnmatch import fnmatchcase
 from http import HTTPStatus
 from math import inf
 from typing import Final
 
 import trio
-from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
@@ -27,7 +27,15 @@ from catalog.interfaces.http.rate_limits import (
     RateLimit,
     Reserve,
 )
-from catalog.interfaces.http.responses import error_response
+from catalog.interfaces.http.responses import (
+    ASGIApp,
+    Message,
+    Receive,
+    Response,
+    Scope,
+    Send,
+    error_response,
+)
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import plain_host
 
@@ -60,7 +68,7 @@ class Guard:
         self._reserves = LockReserves()
         self._logged = -inf
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+    def __call__(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         """Refuse a request, or pass it to the app."""
         if scope["type"] == "http":
             try:
@@ -68,9 +76,8 @@ class Guard:
                 if self._has_limits:
                     send = self._noting(scope, self._admit(scope), send)
             except HttpError as error:
-                await self._refuse(error, scope, receive, send)
-                return
-        await self._app(scope, receive, send)
+                return self._refusal(error)(scope, receive, send)
+        return self._app(scope, receive, send)
 
     def _check(self, scope: Scope) -> None:
         headers = dict(scope["headers"])
@@ -137,11 +144,11 @@ class Guard:
         local = is_loopback(plain_host(scope["server"][0]))
         return self._checks_all_addresses or (local and scope["scheme"] == "http")
 
-    async def _refuse(self, error: HttpError, scope: Scope, receive: Receive, send: Send) -> None:
+    def _refusal(self, error: HttpError) -> Response:
         if trio.current_time() >= self._logged + LOG_SECONDS:
             self._logged = trio.current_time()
             log.warning("http: a request from %s was refused: %s", CALLER_ADDRESS.get(), error)
         response = error_response(error)
         if isinstance(error, RateExceeded):
-            response.headers["Retry-After"] = str(error.retry_after)
-        await response(scope, receive, send)
+            response.headers[b"retry-after"] = b"%d" % error.retry_after
+        return response

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from starlette.responses import Response
-
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Checks, GetNode
 from catalog.interfaces.http.catalog import lookup, with_tags
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import near_of, respond_list
+from catalog.interfaces.http.responses import Response
 from catalog.interfaces.http.to_json import (
     CHECK_FIELDS,
     HEALTH_ENTRY_FIELDS,
@@ -58,7 +57,7 @@ async def node(call: Call) -> Response:
 
 async def in_state(call: Call) -> Response:
     """Return all checks in a state."""
-    state = call.request.path_params["state"]
+    state = call.parts["state"]
     if state not in STATES:
         raise HttpError(400, f"Unknown state {state!r}: any, passing, warning or critical")
     return await respond_list(

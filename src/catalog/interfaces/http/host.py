@@ -8,10 +8,9 @@ import shutil
 import time
 from typing import Any
 
-from starlette.responses import Response
-
 from catalog.cluster.requests import InspectCluster
 from catalog.interfaces.http.endpoint import Call
+from catalog.interfaces.http.responses import Response
 from quorumkit.system import memory_bytes
 
 

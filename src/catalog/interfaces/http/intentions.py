@@ -11,8 +11,6 @@ from typing import Final
 from urllib.parse import quote, unquote
 from uuid import NAMESPACE_URL, uuid5
 
-from starlette.responses import Response
-
 from catalog import Refusal
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.kv.queries import Get, Items
@@ -21,6 +19,7 @@ from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
+from catalog.interfaces.http.responses import Headers, Response
 from catalog.interfaces.http.to_json import Json
 
 PREFIX: Final = "intentions/"
@@ -32,7 +31,7 @@ FIELDS: Final = dict.fromkeys(("SourceName", "DestinationName", "Action", "Descr
 
 async def put(call: Call) -> Response:
     """Create or replace an intention."""
-    value = json.dumps(_content(await read_fields(call.request))).encode()
+    value = json.dumps(_content(await read_fields(call))).encode()
     return call.json(await write(call, PutKey(_key(*_pair(call)), value)))
 
 
@@ -51,7 +50,7 @@ async def delete(call: Call) -> Response:
 
 async def create(call: Call) -> Response:
     """Create an intention by the older call, which names it by an ID."""
-    key, value = _entry(await read_fields(call.request))
+    key, value = _entry(await read_fields(call))
     if not await write(call, PutKey(key, value, cas=0), no=[Refusal.CONFLICT]):
         raise HttpError(500, f"duplicate intention found: its ID is {_id(key)}")
     return call.json({"ID": _id(key)})
@@ -65,7 +64,7 @@ async def get_by_id(call: Call) -> Response:
 
 async def put_by_id(call: Call) -> Response:
     """Change an intention, except for its source and destination."""
-    key, value = _entry(await read_fields(call.request))
+    key, value = _entry(await read_fields(call))
     if (await _find(call))[0].key != key:
         raise HttpError(400, "the source and destination cannot change: create another intention")
     await write(call, PutKey(key, value))
@@ -78,10 +77,10 @@ async def delete_by_id(call: Call) -> Response:
     return call.json(await write(call, DeleteKey(found.key)))
 
 
-async def _find(call: Call) -> tuple[KeyValue, dict[str, str]]:
+async def _find(call: Call) -> tuple[KeyValue, Headers]:
     entries, headers = await read(call, Items(PREFIX))
     for entry in entries:
-        if _id(entry.key) == call.request.path_params["id"]:
+        if _id(entry.key) == call.parts["id"]:
             return entry, headers
     raise HttpError(404, "Intention not found")
 

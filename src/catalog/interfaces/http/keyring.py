@@ -11,14 +11,12 @@ import binascii
 from contextlib import suppress
 from typing import Any
 
-from starlette.responses import Response
-
 from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
 from catalog.errors import NoPath
 from catalog.interfaces.http.bodies import read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import Response
 
 
 async def listing(call: Call) -> Response:
@@ -57,13 +55,13 @@ async def remove(call: Call) -> Response:
 
 
 async def _change(call: Call, action: KeyAction) -> Response:
-    text = (await read_fields(call.request)).text("Key")
+    text = (await read_fields(call)).text("Key")
     try:
         key = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError) as error:
         raise HttpError(400, f"Key is not valid base64: {error}; nothing was changed") from None
     await _ask(call, ChangeKeyring(action, key, wan=call.flag("wan"), force=call.flag("force")))
-    return empty()
+    return Response()
 
 
 async def _ask(call: Call, request: ChangeKeyring) -> KeysReport:

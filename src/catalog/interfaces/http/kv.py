@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from starlette.responses import Response
-
 from catalog import Command, Refusal
 from catalog.errors import Refused
 from catalog.features.kv.commands import (
@@ -25,13 +23,13 @@ from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
-from catalog.interfaces.http.responses import empty, json_list
+from catalog.interfaces.http.responses import Response, json_list
 from catalog.interfaces.http.to_json import key_value
 
 RAW_HEADERS: Final = {
-    "Content-Type": "text/plain",
-    "X-Content-Type-Options": "nosniff",
-    "Content-Security-Policy": "sandbox",
+    b"content-type": b"text/plain",
+    b"x-content-type-options": b"nosniff",
+    b"content-security-policy": b"sandbox",
 }
 """Headers of a raw value, which keep browsers from running it."""
 CONDITIONS: Final = ("cas", "acquire", "release")
@@ -47,22 +45,22 @@ NO: Final = {
 
 async def get(call: Call) -> Response:
     """Return a key, or the keys under a prefix with or without their values."""
-    key = call.request.path_params["key"]
+    key = call.parts["key"]
     if call.has("keys"):
         separator = call.text("separator") or call.text("seperator")
         names, headers = await read(call, Keys(key, separator=separator))
         if not names and key:
-            return empty(status=404, headers=headers)
+            return Response(status=404, headers=headers)
         return call.json(list(names), headers=headers)
     if call.has("recurse"):
         items, headers = await read(call, Items(key))
         if not items:
-            return empty(status=404, headers=headers)
+            return Response(status=404, headers=headers)
         encoded = (call.site.encodings.of(key_value, item) for item in items)
         return await json_list(encoded, headers=headers, pretty=call.options.pretty)
     item, headers = await read(call, Get(call.part("key", missing="Missing key name")))
     if item is None:
-        return empty(status=404, headers=headers)
+        return Response(status=404, headers=headers)
     if call.has("raw"):
         return Response(item.value, headers=headers | RAW_HEADERS)
     return call.json(b"[%b]" % call.site.encodings.of(key_value, item), headers=headers)
@@ -71,11 +69,11 @@ async def get(call: Call) -> Response:
 async def put(call: Call) -> Response:
     """Write a key; return whether the condition, if any, was met."""
     key = call.part("key", missing="Missing key name")
-    given = [name for name in CONDITIONS if call.has(name)]
+    given = [name for name in CONDITIONS if name in call.params]
     if len(given) > 1:
         raise HttpError(400, f"Conflicting flags: {' and '.join(given)}; use one of them")
     flags = call.number("flags") or 0
-    value = await read_bytes(call.request, limit=VALUE_BYTES_MAX)
+    value = await read_bytes(call, limit=VALUE_BYTES_MAX)
     command: Command[Any]
     match given:
         case ["acquire"]:
@@ -99,7 +97,7 @@ async def delete(call: Call) -> Response:
     recurse = call.has("recurse")
     if recurse and call.has("cas"):
         raise HttpError(400, "Conflicting flags: recurse and cas; use one of them")
-    key = call.request.path_params["key"]
+    key = call.parts["key"]
     if not key and not recurse:
         raise HttpError(400, "Missing key name")
     command = DeleteKey(key, cas=call.number("cas"), recurse=recurse)

@@ -14,13 +14,12 @@ from contextlib import suppress
 from typing import Final
 
 import trio
-from starlette.responses import Response, StreamingResponse
-from starlette.types import Receive, Scope, Send
 
 from catalog.cluster.requests import InspectAgent
 from catalog.errors import CatalogError
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.responses import TEXT, Receive, Response, Scope, Send, Stream
 
 LEVELS: Final = {
     "trace": logging.DEBUG,
@@ -64,7 +63,7 @@ async def _while_permitted(
             yield b"".join(arrived)
 
 
-class Tail(StreamingResponse):
+class Tail(Stream):
     """A response that streams the log."""
 
     def __init__(self, call: Call, level: int) -> None:
@@ -72,10 +71,10 @@ class Tail(StreamingResponse):
         send, receive = trio.open_memory_channel[bytes](LINES_MAX)
         self._handler = Handler(level, send)
         self._handler.setFormatter(JsonFormatter() if as_json else logging.Formatter(FORMAT))
-        super().__init__(_while_permitted(call, receive), media_type="text/plain")
+        super().__init__(parts=_while_permitted(call, receive), media_type=TEXT)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """See `StreamingResponse`."""
+        """See `Stream`."""
         logging.getLogger().addHandler(self._handler)
         try:
             await super().__call__(scope, receive, send)

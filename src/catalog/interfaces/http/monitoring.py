@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 import trio
-from starlette.responses import Response
 
 from catalog.features.history.requests import History, InstancesAt, LockHolders, Overview
 from catalog.features.history.values import HistoryKind
@@ -14,7 +13,7 @@ from catalog.features.services.queries import Lookup, Nodes
 from catalog.features.services.values import Instance
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.registry import filter_of, read
-from catalog.interfaces.http.responses import OBJECTS_PER_STEP, json_list
+from catalog.interfaces.http.responses import OBJECTS_PER_STEP, Response, json_list
 from catalog.interfaces.http.to_json import HEALTH_ENTRY_FIELDS, health_entry
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import INTERVAL_SECONDS_MIN
@@ -27,7 +26,7 @@ async def overview(call: Call) -> Response:
     request = Overview(call.text("hash"), max(call.options.wait, INTERVAL_SECONDS_MIN))
     found = await load_overview(call.catalog, request)
     found |= {"agent": call.site.name, "dns_domain": call.site.dns_domain}
-    return call.json(found, headers={"X-Consul-ContentHash": found["version"]})
+    return call.json(found, headers={b"x-consul-contenthash": found["version"].encode()})
 
 
 async def history(call: Call) -> Response:
@@ -76,7 +75,7 @@ async def instances(call: Call) -> Response:
         if number % OBJECTS_PER_STEP == 0:
             await trio.lowlevel.checkpoint()
     found.sort(key=lambda one: (-SEVERITY[one.status], one.service.name, one.service.id))
-    headers["X-Total-Count"] = str(len(found))
+    headers[b"x-total-count"] = b"%d" % len(found)
     shown = map(health_entry, found[:limit])
     return await json_list(shown, headers=headers, pretty=call.options.pretty)
 

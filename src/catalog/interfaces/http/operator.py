@@ -6,8 +6,6 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from starlette.responses import Response
-
 from catalog import Consistency, Refusal
 from catalog.cluster.operator import (
     GetAutopilotConfig,
@@ -27,7 +25,7 @@ from catalog.interfaces.http.durations import format_duration
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, write
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import Response
 
 SERF_STATUS: Final = {"alive": "alive", "differs": "alive", "lost": "failed", "left": "left"}
 MESH_KINDS: Final = (
@@ -71,7 +69,7 @@ async def remove_peer(call: Call) -> Response:
     for peer in report.peers:
         if peer.name == name or (address and peer.address == address):
             await call.ask(RemovePeer(peer.name))
-            return empty()
+            return Response()
     raise HttpError(500, f"{name or address!r} was not found in the Raft configuration")
 
 
@@ -131,7 +129,7 @@ async def rules(call: Call) -> Response:
 
 async def set_rules(call: Call) -> Response:
     """Change the configuration of the autopilot; a missing field gets its default, as in Consul."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
         if fields.text(name):
             raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
@@ -190,10 +188,10 @@ async def usage(call: Call) -> Response:
     }
     body = {
         "Usage": {call.datacenter: counts},
-        "Index": int(headers["X-Consul-Index"]),
+        "Index": int(headers[b"x-consul-index"]),
         "LastContact": 0,
-        "KnownLeader": headers["X-Consul-KnownLeader"] == "true",
-        "ConsistencyLevel": headers["X-Consul-Effective-Consistency"],
+        "KnownLeader": headers[b"x-consul-knownleader"] == b"true",
+        "ConsistencyLevel": headers[b"x-consul-effective-consistency"].decode(),
         "NotModified": False,
         "Backend": 0,
         "ResultsFilteredByACLs": False,

@@ -5,12 +5,11 @@ Consul's API gives every read the same parameters. They are parsed once, into on
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
 from attrs import field, frozen
-from starlette.datastructures import Headers, QueryParams
 
 from catalog.interfaces.http.durations import parse_duration
 
@@ -54,15 +53,18 @@ class Options:
     pretty: bool = False
     token: str = field(default="", repr=False)
     """The secret of the client's token; empty: it presents none."""
+    variant: str = field(default="", repr=False, eq=False)
+    """What a response depends on, besides its path and the result of its read."""
 
 
-def read_options(params: QueryParams, headers: Headers) -> Options:
-    """Return the options of a request.
+def read_options(query: Mapping[str, Sequence[str]], headers: Mapping[str, str]) -> Options:
+    """Return the options of a request; of a repeated parameter the last value counts.
 
     Raises:
         ValueError: an option is not valid, contradicts another one, or is not supported.
 
     """
+    params = {name: values[-1] for name, values in query.items()}
     consistent, stale, cached = ("consistent" in params, "stale" in params, "cached" in params)
     if consistent and stale:
         raise ValueError("Cannot specify ?stale with ?consistent, conflicting semantics.")
@@ -78,6 +80,8 @@ def read_options(params: QueryParams, headers: Headers) -> Options:
         raise ValueError(f"Invalid replication: {replication[:40]!r} is neither raft nor gossip")
     max_stale = params.get("max_stale")
     index = params.get("index")
+    token = _token(params, headers)
+    lasting = [one for one in query.items() if one[0] not in ("index", "wait")]
     return Options(
         datacenter=params.get("datacenter") or params.get("dc") or None,
         index=parse_number(index, what="index") if index else 0,
@@ -89,14 +93,15 @@ def read_options(params: QueryParams, headers: Headers) -> Options:
         max_age=_max_age(headers.get("cache-control", "") if cached else ""),
         filter=params.get("filter", ""),
         near=params.get("near") or None,
-        node_meta=dict(_pair(text) for text in params.getlist("node-meta")),
+        node_meta=dict(_pair(text) for text in query.get("node-meta", ())),
         replication=replication,
         pretty="pretty" in params,
-        token=_token(params, headers),
+        token=token,
+        variant=ascii((lasting, token)),
     )
 
 
-def _token(params: QueryParams, headers: Headers) -> str:
+def _token(params: Mapping[str, str], headers: Mapping[str, str]) -> str:
     """Return the token in a parameter, or else in one of the two headers for it."""
     scheme, _, bearer = headers.get("authorization", "").partition(" ")
     return (
@@ -125,7 +130,7 @@ def parse_bool(text: str, *, what: str) -> bool:
         ValueError: the text is something else.
 
     """
-    if text not in TRUE | FALSE:
+    if text not in TRUE and text not in FALSE:
         raise ValueError(f"Invalid value for {what}: {text[:40]!r} is neither true nor false")
     return text in TRUE
 

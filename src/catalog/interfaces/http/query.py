@@ -5,8 +5,6 @@ from __future__ import annotations
 import uuid
 from typing import Any
 
-from starlette.responses import Response
-
 from catalog.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
 from catalog.features.queries.table import DeleteQuery, SetQuery
 from catalog.interfaces.http.bodies import read_fields
@@ -14,7 +12,7 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import query_of
 from catalog.interfaces.http.registry import read, write
-from catalog.interfaces.http.responses import empty
+from catalog.interfaces.http.responses import Response
 from catalog.interfaces.http.to_json import health_entry, prepared_query
 from quorumkit.listeners import plain_host
 
@@ -23,7 +21,7 @@ MISSING = "Missing query ID"
 
 async def create(call: Call) -> Response:
     """Create a query."""
-    query = query_of(str(uuid.uuid4()), await read_fields(call.request))
+    query = query_of(str(uuid.uuid4()), await read_fields(call))
     await write(call, SetQuery(query))
     return call.json({"ID": query.id})
 
@@ -33,14 +31,14 @@ async def replace(call: Call) -> Response:
     query_id = call.part("query", missing=MISSING)
     if (await call.ask(GetQuery(query_id))).value is None:
         raise HttpError(404, "Query not found")
-    await write(call, SetQuery(query_of(query_id, await read_fields(call.request))))
-    return empty()
+    await write(call, SetQuery(query_of(query_id, await read_fields(call))))
+    return Response()
 
 
 async def delete(call: Call) -> Response:
     """Delete a query."""
     await write(call, DeleteQuery(call.part("query", missing=MISSING)))
-    return empty()
+    return Response()
 
 
 async def listing(call: Call) -> Response:
@@ -60,11 +58,11 @@ async def one(call: Call) -> Response:
 async def execute(call: Call) -> Response:
     """Return the instances that a query finds, here or in another data centre."""
     limit = call.number("limit") if call.text("limit") else None
-    client = call.request.client
+    client = call.scope.get("client")
     request = ExecuteQuery(
         call.part("query", missing=MISSING),
         near=call.options.near or "",
-        address=plain_host(client.host) if client else "",
+        address=plain_host(client[0]) if client else "",
     )
     result, headers = await read(call, request)
     if result is None:
@@ -77,9 +75,9 @@ async def execute(call: Call) -> Response:
         "DNS": ttl,
         "Datacenter": result.datacenter or call.datacenter,
         "Failovers": result.failovers,
-        "Index": int(headers["X-Consul-Index"]),
-        "LastContact": int(headers["X-Consul-LastContact"]),
-        "KnownLeader": headers["X-Consul-KnownLeader"] == "true",
+        "Index": int(headers[b"x-consul-index"]),
+        "LastContact": int(headers[b"x-consul-lastcontact"]),
+        "KnownLeader": headers[b"x-consul-knownleader"] == b"true",
     }
     return call.json(body, headers=headers)
 

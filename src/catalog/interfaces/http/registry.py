@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from attrs import evolve, has
-from starlette.responses import Response
 
 from catalog import Applied, Command, Consistency, Query, Reply, Write, evolve_unchecked
 from catalog.errors import Refused
@@ -19,7 +18,8 @@ from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.interfaces.filters import Fields, parse_filter
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.responses import encode_list, read_headers
+from catalog.interfaces.http.options import Options
+from catalog.interfaces.http.responses import Headers, Response, encode_list, read_headers
 from catalog.interfaces.http.to_json import Json
 from catalog.limits import INTERVAL_SECONDS_MIN
 
@@ -30,13 +30,13 @@ WAIT_SPREAD: Final = 1 / 16
 do not all return together. Consul uses the same number."""
 
 
-async def read(call: Call, request: Query[T]) -> tuple[T, dict[str, str]]:
+async def read(call: Call, request: Query[T]) -> tuple[T, Headers]:
     """Return the result of a read, and the headers for its response."""
-    reply, headers = await _read(call, request)
-    return reply.value, headers
+    reply = await call.ask(_with_options(call, request))
+    return reply.value, _headers(call.options, request, reply)
 
 
-async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]]:
+def _with_options(call: Call, request: Query[T]) -> Query[T]:
     options = call.options
     wanted: Query[Any] = request
     if options.cached and not options.index and isinstance(request, Lookup):
@@ -48,9 +48,10 @@ async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]
             options.wait * (1 + call.site.random.random() * WAIT_SPREAD), INTERVAL_SECONDS_MIN
         )
         wanted = evolve(wanted, max_stale=options.max_stale, after=options.index or None, wait=wait)
-    if options.stale:
-        wanted = evolve_unchecked(wanted, consistency=Consistency.STALE)
-    reply: Reply[T] = await call.ask(wanted)
+    return evolve_unchecked(wanted, consistency=Consistency.STALE) if options.stale else wanted
+
+
+def _headers(options: Options, request: Query[T], reply: Reply[T]) -> Headers:
     headers = read_headers(
         index=reply.index,
         known_leader=reply.known_leader,
@@ -59,11 +60,11 @@ async def _read(call: Call, request: Query[T]) -> tuple[Reply[T], dict[str, str]
     )
     # Without a token, only a lookup says that there is more: an empty one misleads its reader.
     if reply.filtered and (options.token or isinstance(request, Lookup)):
-        headers["X-Consul-Results-Filtered-By-ACLs"] = "true"
+        headers[b"x-consul-results-filtered-by-acls"] = b"true"
     if options.cached:
-        hit = "HIT" if reply.cached else "MISS"
-        headers |= {"X-Cache": hit, "Age": str(round(reply.age) if reply.cached else 0)}
-    return reply, headers
+        headers[b"x-cache"] = b"HIT" if reply.cached else b"MISS"
+        headers[b"age"] = b"%d" % round(reply.age if reply.cached else 0)
+    return headers
 
 
 async def respond_list(
@@ -87,7 +88,7 @@ async def respond_list(
 
     """
     passes = filter_of(call, fields)  # first: an invalid filter must not wait for news
-    reply, headers = await _read(call, request)
+    reply = await call.ask(_with_options(call, request))
     encodings = call.site.encodings
 
     async def make() -> bytes:
@@ -97,16 +98,11 @@ async def respond_list(
         return await encode_list(found, passes)
 
     # A tuple has no weak references; equal blocking queries share the reply around it.
-    body = await encodings.body(_key(call), reply.value if has(type(reply.value)) else reply, make)
+    key = call.options.variant + call.scope["path"]
+    body = await encodings.body(key, reply.value if has(type(reply.value)) else reply, make)
     if reply.partial and body == b"[]":
         raise HttpError(500, "this agent knows only a part of the result, of which nothing matches")
-    return call.json(body, headers=headers)
-
-
-def _key(call: Call) -> str:
-    """Return what a response depends on, besides the result of its read."""
-    params = [one for one in call.params.multi_items() if one[0] not in ("index", "wait")]
-    return ascii((call.request.scope["path"], params, call.options.token))
+    return call.json(body, headers=_headers(call.options, request, reply))
 
 
 def filter_of(call: Call, fields: Fields) -> Callable[[Any], bool] | None:
@@ -142,7 +138,7 @@ async def write(call: Call, command: Command[Any], *, no: Collection[str] = ()) 
         Refused: it was refused for another reason.
 
     """
-    applied = await apply(call, command)
+    applied = await call.ask(Write(command))
     if applied.ok:
         return True
     if applied.refusal in no:

@@ -3,22 +3,70 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, MutableMapping
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import msgspec
 import trio
-from starlette.responses import Response
+from attrs import Factory, define, field
 
 from catalog import take_turn
 from catalog.interfaces.http.errors import HttpError
 
-JSON_TYPE: Final = "application/json"
+Scope: TypeAlias = MutableMapping[str, Any]
+Message: TypeAlias = MutableMapping[str, Any]
+Receive: TypeAlias = Callable[[], Awaitable[Message]]
+Send: TypeAlias = Callable[[Message], Awaitable[None]]
+ASGIApp: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
+Headers: TypeAlias = dict[bytes, bytes]
+"""The values by their names in lower case."""
+
+JSON: Final = b"application/json"
+TEXT: Final = b"text/plain; charset=utf-8"
+WITHOUT_BODY: Final = (204, 304)
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of a JSON response: a list of some 60,000 services. It is built in memory."""
 OBJECTS_PER_STEP: Final = 64
 """Objects that are converted and encoded before other tasks of the agent get a turn."""
+
+
+@define
+class Response:
+    """A response, and the ASGI app that sends it."""
+
+    body: bytes = b""
+    status: int = 200
+    headers: Headers = Factory(dict)
+    media_type: bytes = b""
+
+    async def __call__(self, _scope: Scope, _receive: Receive, send: Send) -> None:
+        """Send the response."""
+        length = (
+            [] if self.status in WITHOUT_BODY else [(b"content-length", b"%d" % len(self.body))]
+        )
+        await send(self._start(length))
+        await send({"type": "http.response.body", "body": self.body})
+
+    def _start(self, headers: list[tuple[bytes, bytes]]) -> Message:
+        headers += self.headers.items()
+        if self.media_type:
+            headers.append((b"content-type", self.media_type))
+        return {"type": "http.response.start", "status": self.status, "headers": headers}
+
+
+@define
+class Stream(Response):
+    """A response whose body is sent part by part."""
+
+    parts: AsyncIterable[bytes] = field(kw_only=True)
+
+    async def __call__(self, _scope: Scope, _receive: Receive, send: Send) -> None:
+        """Send the response."""
+        await send(self._start([]))
+        async for part in self.parts:
+            await send({"type": "http.response.body", "body": part, "more_body": True})
+        await send({"type": "http.response.body"})
 
 
 def encode(value: Any) -> bytes:
@@ -31,13 +79,13 @@ def encode(value: Any) -> bytes:
 
 
 def json_response(
-    value: Any, *, headers: dict[str, str] | None = None, status: int = 200, pretty: bool = False
+    value: Any, *, headers: Headers | None = None, status: int = 200, pretty: bool = False
 ) -> Response:
     """Return a value as JSON, on request formatted for people; bytes are JSON already."""
     body = value if isinstance(value, bytes) else encode(value)
     if pretty:
         body = msgspec.json.format(body, indent=4) + b"\n"
-    return Response(body, status, headers=headers, media_type=JSON_TYPE)
+    return Response(body, status, headers or {}, JSON)
 
 
 async def in_steps(
@@ -57,7 +105,7 @@ async def json_list(
     objects: Iterable[Any],
     *,
     passes: Callable[[Any], bool] | None = None,
-    headers: dict[str, str] | None = None,
+    headers: Headers | None = None,
     pretty: bool = False,
 ) -> Response:
     """Return objects as a JSON list; see `encode_list`."""
@@ -89,27 +137,17 @@ async def encode_list(objects: Iterable[Any], passes: Callable[[Any], bool] | No
     return b"[%b]" % b",".join(parts)
 
 
-def empty(*, headers: dict[str, str] | None = None, status: int = 200) -> Response:
-    """Return a response without a body."""
-    return Response(status_code=status, headers=headers)
-
-
 def error_response(error: HttpError) -> Response:
     """Return an error as plain text, with a header that keeps browsers from guessing its type."""
-    headers = {"X-Content-Type-Options": "nosniff"}
+    headers = {b"x-content-type-options": b"nosniff"}
     if error.reason:
-        headers["X-Consul-Reason"] = ascii(error.reason)[1:-1]
-    return Response(
-        error.text.encode(errors="replace"),
-        error.status,
-        headers=headers,
-        media_type="text/plain",
-    )
+        headers[b"x-consul-reason"] = ascii(error.reason)[1:-1].encode()
+    return Response(error.text.encode(errors="replace"), error.status, headers, TEXT)
 
 
 def read_headers(
     *, index: int, known_leader: bool = True, last_contact: float = 0.0, effective: str = "leader"
-) -> dict[str, str]:
+) -> Headers:
     """Return the headers of a read.
 
     Args:
@@ -121,9 +159,9 @@ def read_headers(
 
     """
     return {
-        "X-Consul-Index": str(max(1, index)),
-        "X-Consul-KnownLeader": "true" if known_leader else "false",
-        "X-Consul-LastContact": str(round(last_contact * 1000)),
-        "X-Consul-Effective-Consistency": effective,
-        "X-Consul-Query-Backend": "blocking-query",
+        b"x-consul-index": b"%d" % (index or 1),
+        b"x-consul-knownleader": b"true" if known_leader else b"false",
+        b"x-consul-lastcontact": b"%d" % round(last_contact * 1000),
+        b"x-consul-effective-consistency": effective.encode(),
+        b"x-consul-query-backend": b"blocking-query",
     }

@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-from starlette.types import ASGIApp
 
 from catalog import CALLER_ADDRESS
 from catalog.config import UNIX
@@ -24,6 +23,7 @@ from catalog.config.addresses import parse_address
 from catalog.errors import StartError
 from catalog.interfaces.http.connection import Connection, DirectStream
 from catalog.interfaces.http.guard import Guard
+from catalog.interfaces.http.responses import ASGIApp
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.interfaces.http.unix_socket import open_unix_listener
 from quorumkit.addresses import Address, format_address

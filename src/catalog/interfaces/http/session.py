@@ -5,8 +5,6 @@ from __future__ import annotations
 import uuid
 from typing import Any, Final
 
-from starlette.responses import Response
-
 from catalog.cluster.requests import Info
 from catalog.features.sessions.table import (
     CreateSession,
@@ -21,6 +19,7 @@ from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.registry import read, respond_list, write
+from catalog.interfaces.http.responses import Response
 
 SECONDS_BELOW: Final = 1000
 """A `LockDelay` below this number is in seconds, otherwise in nanoseconds."""
@@ -32,7 +31,7 @@ MISSING: Final = "Missing session"
 
 async def create(call: Call) -> Response:
     """Create a session; every field has a default."""
-    fields = await read_fields(call.request)
+    fields = await read_fields(call)
     node = fields.text("Node") or (
         call.site.name if call.is_here else (await call.ask(Info())).name
     )

@@ -5,14 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from starlette.responses import Response, StreamingResponse
-
 from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
 from catalog.features.acl.requests import Policies
 from catalog.interfaces.http.bodies import read_bytes
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.responses import empty, read_headers
+from catalog.interfaces.http.responses import Response, Stream, read_headers
 from catalog.snapshots import archived, index_of, restore, save
 
 SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -24,10 +22,10 @@ async def get(call: Call) -> Response:
     """Return a snapshot, part by part; an interrupted download is not a valid gzip file."""
     parts = save(call.catalog)
     first = await anext(parts)  # errors up to here still become a status
-    return StreamingResponse(
-        archived(first, parts),
+    return Stream(
+        parts=archived(first, parts),
         headers=read_headers(index=index_of(first)),
-        media_type="application/x-gzip",
+        media_type=b"application/x-gzip",
     )
 
 
@@ -37,10 +35,10 @@ async def put(call: Call) -> Response:
     with suppress(AccessDisabled, NoLeader, NoServers):
         await call.ask(Policies())
     body = await read_bytes(
-        call.request, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
+        call, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
     )
     try:
         await restore(call.catalog, body)
     except ProtocolError as error:
         raise HttpError(400, f"{error}; nothing was restored") from None
-    return empty()
+    return Response()

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from starlette.responses import Response
-
 from catalog import Consistency
 from catalog.cluster.operator import Peer, Peers
 from catalog.errors import CatalogError, NoPath
 from catalog.interfaces.http.endpoint import Call
+from catalog.interfaces.http.responses import Response
 
 
 async def leader(call: Call) -> Response:

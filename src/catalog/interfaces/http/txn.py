@@ -13,8 +13,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from starlette.responses import Response
-
 from catalog import BATCH_COMMANDS_MAX, Applied, Command, Transaction
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
@@ -50,6 +48,7 @@ from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.from_json import check_state_of, node_of, service_of
 from catalog.interfaces.http.registry import apply
+from catalog.interfaces.http.responses import Response
 
 READS: Final = (ReadKey, ReadTree)
 NEVER: Final = ExpectIndex("invalid operation", 2**63)
@@ -59,7 +58,7 @@ fails, and the errors of the other operations are found as well."""
 
 async def commit(call: Call) -> Response:
     """Do all operations, or return the errors of those that failed."""
-    operations = await read_list(call.request, "Operation")
+    operations = await read_list(call, "Operation")
     if len(operations) > BATCH_COMMANDS_MAX:
         raise HttpError(
             413,

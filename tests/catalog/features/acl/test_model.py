@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 from collections.abc import Iterator
 from functools import partial
 from random import Random
@@ -20,7 +21,6 @@ import dns.message
 import httpx
 import pytest
 from attrs import asdict, define, evolve
-from starlette.routing import compile_path
 
 from catalog import AccessConfig, Agent, Catalog, CatalogError, PermissionDenied, connect
 from catalog.cluster.operator import GetAutopilotConfig
@@ -45,7 +45,7 @@ from catalog.features.services.queries import GetNode
 from catalog.features.sessions.table import Sessions
 from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.http import disabled
-from catalog.interfaces.http.app import ROUTES, build_app
+from catalog.interfaces.http.app import ROUTES, build_app, pattern_of
 from catalog.interfaces.http.endpoint import Site
 from catalog.store.query import Reply
 from catalog.store.transactions import Batch, Transaction
@@ -257,8 +257,8 @@ def test_there_is_a_case_for_each_request_command_and_endpoint():
     assert set(REQUESTS) - endless == {type(one) for one in every} - {str}
     assert set(COMMANDS) == {type(one) for some in cases.STEPS.values() for one in some}
     untried = {one for handlers in ROUTES.values() for one in handlers.values()}
-    patterns = {compile_path(f"/{path}")[0]: handlers for path, handlers in ROUTES.items()}
+    patterns = {re.compile(pattern_of(path)): handlers for path, handlers in ROUTES.items()}
     for method, path, *_ in (one.split() for one in every if isinstance(one, str)):
-        pattern = next(one for one in patterns if one.match("/" + path.partition("?")[0]))
+        pattern = next(one for one in patterns if one.fullmatch(path.partition("?")[0]))
         untried.discard(patterns[pattern][method])
     assert {disabled.config, disabled.connect, disabled.peering} == untried

@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from starlette.requests import Request
 
 from catalog.interfaces.http.bodies import Fields, read_bytes, read_fields, read_list
+from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
 
 JSON = st.recursive(
@@ -22,7 +22,7 @@ JSON = st.recursive(
 )
 
 
-def request(*parts: bytes) -> Request:
+def request(*parts: bytes) -> Call:
     """Return a request with a body in these parts."""
     left = list(parts)
 
@@ -30,7 +30,7 @@ def request(*parts: bytes) -> Request:
         body = left.pop(0)
         return {"type": "http.request", "body": body, "more_body": bool(left)}
 
-    return Request({"type": "http", "method": "PUT", "headers": []}, receive)
+    return Call(None, {"headers": []}, receive, {}, {}, None, None)
 
 
 def test_names_of_fields_are_compared_without_case_and_underscores():

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from urllib.parse import parse_qs
+
 import pytest
-from starlette.datastructures import Headers, QueryParams
 
 from catalog.interfaces.http.options import Options, parse_bool, parse_number, read_options
 
 
 def read(query: str, **headers: str) -> Options:
-    return read_options(QueryParams(query), Headers(headers))
+    return read_options(parse_qs(query, keep_blank_values=True), headers)
 
 
 def test_a_query_string_without_options_has_the_defaults():

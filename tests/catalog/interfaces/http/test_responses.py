@@ -10,7 +10,7 @@ from trio.testing import assert_checkpoints
 from catalog.interfaces.http import responses
 from catalog.interfaces.http.errors import HttpError
 from catalog.interfaces.http.responses import (
-    empty,
+    Response,
     error_response,
     json_list,
     json_response,
@@ -59,23 +59,23 @@ def test_an_error_is_plain_text():
     """A header stops browsers from guessing its type."""
     response = error_response(HttpError(413, "too much"))
 
-    assert (413, b"too much") == (response.status_code, response.body)
-    assert "text/plain; charset=utf-8" == response.headers["content-type"]
-    assert "nosniff" == response.headers["x-content-type-options"]
+    assert (413, b"too much") == (response.status, response.body)
+    assert b"text/plain; charset=utf-8" == response.media_type
+    assert b"nosniff" == response.headers[b"x-content-type-options"]
 
 
 def test_an_empty_response_has_status_200():
     """Clients only look at the status."""
-    assert (200, b"") == (empty().status_code, empty().body)
+    assert (200, b"") == (Response().status, Response().body)
 
 
 def test_index_0_is_sent_as_1():
     """A client that waits for an index above 0 would not wait at all."""
     headers = read_headers(index=0, last_contact=0.25, effective="stale")
 
-    assert "1" == headers["X-Consul-Index"]
-    assert "true" == headers["X-Consul-KnownLeader"]
-    assert "250" == headers["X-Consul-LastContact"]
+    assert b"1" == headers[b"x-consul-index"]
+    assert b"true" == headers[b"x-consul-knownleader"]
+    assert b"250" == headers[b"x-consul-lastcontact"]
 
 
 async def test_other_tasks_run_while_a_filter_rejects_everything():

@@ -14,52 +14,56 @@ from pathlib import Path
 from typing import Final
 from zlib import crc32
 
-from starlette.requests import Request
-from starlette.responses import RedirectResponse, Response
-from starlette.routing import Route
+from catalog.interfaces.http.errors import HttpError
+from catalog.interfaces.http.responses import TEXT, Response, Scope, error_response
 
-__all__ = ["page_routes"]
+__all__ = ["Pages"]
 
 TYPES: Final = {
-    ".html": "text/html",
-    ".css": "text/css",
-    ".js": "text/javascript",
-    ".svg": "image/svg+xml",
+    ".html": b"text/html; charset=utf-8",
+    ".css": b"text/css; charset=utf-8",
+    ".js": b"text/javascript; charset=utf-8",
+    ".svg": b"image/svg+xml",
 }
 HEADERS: Final = {
-    "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
-        "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-        "require-trusted-types-for 'script'"
+    b"content-security-policy": (
+        b"default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
+        b"connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
+        b"require-trusted-types-for 'script'"
     ),
-    "X-Content-Type-Options": "nosniff",
-    "Referrer-Policy": "same-origin",
-    "Cache-Control": "no-cache",
+    b"x-content-type-options": b"nosniff",
+    b"referrer-policy": b"same-origin",
+    b"cache-control": b"no-cache",
 }
+DISABLED: Final = b"The web page is disabled. Start the agent with --ui, or set ui = true."
 
 
-def page_routes(*, enabled: bool) -> list[Route]:
-    """Return a route for each file of the page, or one that says how to enable it."""
-    if not enabled:
-        text = "The web page is disabled. Start the agent with --ui, or set ui = true."
-        return [Route("/ui{rest:path}", Response(text, 404, media_type="text/plain"))]
-    folder = Path(__file__).parent
-    files = [path for path in sorted(folder.rglob("*")) if path.suffix in TYPES]
-    return [
-        Route("/ui", RedirectResponse("ui/")),
-        _file("/ui/", folder / "index.html"),
-        *(_file(f"/ui/{path.relative_to(folder).as_posix()}", path) for path in files),
-    ]
+class Pages:
+    """Answers all paths outside the API, from memory: the page also works if the disk does not."""
 
+    def __init__(self, *, enabled: bool) -> None:
+        self._files: dict[str, tuple[bytes, bytes, bytes]] = {}
+        """The content, the type and the ETag for each path."""
+        folder = Path(__file__).parent
+        for file in folder.rglob("*") if enabled else ():
+            if file.suffix in TYPES:
+                content, path = file.read_bytes(), f"/ui/{file.relative_to(folder).as_posix()}"
+                self._files[path] = content, TYPES[file.suffix], b'"%x"' % crc32(content)
 
-def _file(address: str, path: Path) -> Route:
-    """Serve a file from memory, so that the page also works when the disk does not."""
-    content = path.read_bytes()
-    headers = {**HEADERS, "ETag": f'"{crc32(content):x}"'}
-
-    async def respond(request: Request) -> Response:
-        if request.headers.get("if-none-match") == headers["ETag"]:
-            return Response(status_code=304, headers=headers)
-        return Response(content, headers=headers, media_type=TYPES[path.suffix])
-
-    return Route(address, respond)
+    def respond(self, path: str, scope: Scope) -> Response:
+        """Return the response to a request for a path."""
+        if self._files and path in ("/", "/ui"):
+            return Response(status=307, headers={b"location": b"ui/"})
+        if path == "/":  # health checks use this path
+            return Response(b"Consul Agent: UI disabled.", media_type=TEXT)
+        if not self._files and path.startswith("/ui"):
+            return Response(DISABLED, 404, media_type=TEXT)
+        if (file := self._files.get("/ui/index.html" if path == "/ui/" else path)) is None:
+            return error_response(HttpError(404, "Invalid URL path: not a recognized endpoint"))
+        if scope["method"] not in ("GET", "HEAD"):
+            return Response(status=405, headers={b"allow": b"GET,HEAD"})
+        content, media_type, tag = file
+        headers = {**HEADERS, b"etag": tag}
+        if dict(scope["headers"]).get(b"if-none-match") == tag:
+            return Response(status=304, headers=headers)
+        return Response(content, 200, headers, media_type)
