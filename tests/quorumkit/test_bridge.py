@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import copy_context
 from functools import partial
 
 import outcome
@@ -180,6 +182,24 @@ def test_a_thread_gives_up_in_time():
                 callers.run(waiting)
             assert waiting.cancelled.wait(PATIENCE)
         assert 1 == callers.run(lambda: number(1))
+
+
+def test_a_new_thread_does_not_inherit_the_deadline():
+    """On a free-threaded Python it starts with a copy of its parent's context, as it does here."""
+    with threads() as callers, ThreadPoolExecutor(1) as pool:
+        with fail_after(0):
+            context = copy_context()
+
+        assert pool.submit(context.run, callers.run, partial(trio.sleep, 0.01)).result() is None
+
+
+def test_two_threads_can_hand_over_results_at_once():
+    """They do so when the trio thread has ended. Each result is taken once."""
+    with threads() as callers:
+        callers._results.extend("ab")
+        first = callers._take_results()
+
+        assert ["a", "b"] == [next(first), *callers._take_results(), *first]
 
 
 def test_a_block_is_left_by_the_task_that_entered_it(monkeypatch):

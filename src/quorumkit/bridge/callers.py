@@ -72,7 +72,11 @@ class Callers(ABC, Generic[W]):
     def _take_results(self) -> Iterator[tuple[W, Maybe[Any]]]:
         self._delivery_pending = False
         for _ in range(len(self._results)):
-            yield self._results.popleft()
+            try:
+                result = self._results.popleft()
+            except IndexError:  # the loop has ended, and another thread empties the queue, too
+                return
+            yield result
 
     def _unwrap(self, result: Maybe[T]) -> T:
         try:

@@ -11,10 +11,9 @@ from contextlib import (
     contextmanager,
     suppress,
 )
-from contextvars import ContextVar
 from functools import update_wrapper
 from math import inf
-from threading import get_ident
+from threading import get_ident, local
 from time import monotonic
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -42,21 +41,33 @@ T = TypeVar("T")
 SPARE_SLEEPERS_MAX = 1024
 """Sleepers that are kept for later calls. New ones would keep the garbage collector busy."""
 
-_deadline: ContextVar[float] = ContextVar("deadline", default=inf)
+
+class _Deadline(local):
+    """The deadline of this thread's calls.
+
+    It is no context variable, because on a free-threaded Python a new thread inherits those. A
+    thread that was started inside `fail_after` would keep the deadline for ever.
+    """
+
+    at = inf
+
+
+_deadline = _Deadline()
 
 
 @contextmanager
 def fail_after(seconds: float) -> Iterator[None]:
-    """Let calls in this block raise `TimeoutError` when the time is over.
+    """Let this thread's calls in the block raise `TimeoutError` when the time is over.
 
     A call that is given up is cancelled in the trio thread. The exit of a context manager is always
     waited for.
     """
-    token = _deadline.set(min(_deadline.get(), monotonic() + seconds))
+    outer = _deadline.at
+    _deadline.at = min(outer, monotonic() + seconds)
     try:
         yield
     finally:
-        _deadline.reset(token)
+        _deadline.at = outer
 
 
 @contextmanager
@@ -91,7 +102,7 @@ class ThreadCallers(Callers[Sleeper]):
             sleeper = self._spare.pop()
         except IndexError:
             sleeper = Sleeper(self._reply)
-        deadline = _deadline.get()
+        deadline = _deadline.at
         result: Maybe[T] | None = None
         try:
             self._post(start, sleeper.reply)
@@ -140,11 +151,11 @@ class ThreadCallers(Callers[Sleeper]):
     def _exit(self, task: ContextTask[Any]) -> None:
         if self.portal.is_inherited:  # the parent process goes on using it
             return
-        token = _deadline.set(inf)
+        outer, _deadline.at = _deadline.at, inf
         try:
             self.run(task.exit)
         finally:
-            _deadline.reset(token)
+            _deadline.at = outer
 
     def _deliver(self) -> None:
         self._chain.deliver(self._take_results())
