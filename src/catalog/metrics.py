@@ -13,15 +13,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
 
-from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.metrics_core import GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
-
 import quorum
 from catalog.statistics import Gauge, NodeStatistics
-from quorum.metrics import ServerCollector
-from quorumkit.metrics import collected
-from rumor.metrics import families
+from quorumkit.extras import from_extra
+
+with from_extra("metrics"):
+    from prometheus_client import CollectorRegistry, generate_latest
+    from prometheus_client.metrics_core import GaugeMetricFamily, Metric
+    from prometheus_client.registry import Collector
+
+    from quorum.metrics import ServerCollector
+    from quorumkit.metrics import collected
+    from rumor.metrics import families
 
 LABELS: Final = ("agent",)
 

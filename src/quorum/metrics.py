@@ -21,16 +21,20 @@ from contextlib import contextmanager
 from typing import Any
 
 import attrs
-from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 
 from quorum.core.effects import Role
 from quorum.core.raft import Statistics
 from quorum.facades import ServerFacade
 from quorum.trio.counters import Counters
 from quorum.trio.server import Server
-from quorumkit.metrics import collected
+from quorumkit.extras import from_extra
+
+with from_extra("metrics"):
+    from prometheus_client import CollectorRegistry
+    from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+    from prometheus_client.registry import Collector
+
+    from quorumkit.metrics import collected
 
 __all__ = ["ServerCollector", "exported"]
 

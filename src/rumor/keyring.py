@@ -127,6 +127,6 @@ def _cipher(key: bytes) -> Any:
         )
     except ImportError as error:
         raise ConfigError(
-            "encryption needs the package `cryptography`: pip install quorumkit[encryption]"
+            "encryption needs the package `cryptography`: pip install 'quorumkit[encryption]'"
         ) from error
     return AESGCM(key)

@@ -20,15 +20,19 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 import attrs
-from prometheus_client import CollectorRegistry
-from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.registry import Collector
 
-from quorumkit.metrics import collected
+from quorumkit.extras import from_extra
 from rumor.core.messages import Name
 from rumor.properties import AgentProperties
 from rumor.trio.agent import Agent
 from rumor.trio.statistics import AgentStatistics
+
+with from_extra("metrics"):
+    from prometheus_client import CollectorRegistry
+    from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, Metric
+    from prometheus_client.registry import Collector
+
+    from quorumkit.metrics import collected
 
 __all__ = ["AgentCollector", "exported", "families"]
 

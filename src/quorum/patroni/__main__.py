@@ -54,7 +54,7 @@ def _module_path() -> Path:
     """Return where the module belongs. Patroni looks for stores in its own directory only."""
     patroni = find_spec("patroni")
     if patroni is None or patroni.origin is None:
-        raise ConfigError("Patroni is missing: install quorumkit with the extra `patroni`")
+        raise ConfigError("Patroni is missing: pip install 'quorumkit[patroni]'")
     return Path(patroni.origin).parent / "dcs" / "quorum.py"
 
 
