@@ -1,94 +1,180 @@
-"""Test the newest and the lowest allowed versions of all dependencies: `python -m tests.versions`.
+"""Test each supported Python with the newest and the lowest allowed dependencies.
 
-Run it before each release. For every Python it makes two temporary environments, installs the
-newest releases into one and the lowest that `pyproject.toml` allows into the other, and runs the
-tests in both. The last lines are a table; the exit status is 0 only if every row passed.
+Run this before each release. Each combination gets a temporary environment. The last lines are a
+table, and the exit status is 0 only if every row passed.
 
-    python -m tests.versions                                    # all of them: about an hour
-    python -m tests.versions --python 3.13 --only lowest -- tests/quorum
-    python -m tests.versions --lock                             # write tests/requirements.txt anew
+    python -m tests.versions            # the README's first test command, twelve times
+    python -m tests.versions --quick    # only the tests that depend most on versions
+    python -m tests.versions --python 3.13 --only lowest -- -m long tests/quorum
+    python -m tests.versions --wheel    # check the distributions, and use the wheel without extras
+    python -m tests.versions --lock     # bring tests/requirements.txt up to date
 
-It needs uv, which the dependency group `dev` installs.
+It needs uv, which the dependency group `dev` installs, and `python3.11` and so on in the PATH.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-LOCK: Final = ROOT / "tests" / "requirements.txt"
-PYTHONS: Final = ("3.11", "3.12", "3.13")
+UV: Final = (sys.executable, "-m", "uv", "--quiet")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.14t", "3.15")
 RESOLUTIONS: Final = {"newest": "highest", "lowest": "lowest-direct"}
-UV: Final = (sys.executable, "-m", "uv", "pip")
+NOT_FREE_THREADED: Final = ("google-re2", "grpcio", "psycopg2-binary")
+"""These have no wheels for a free-threaded Python, so the tests that need them are skipped."""
+QUICK: Final = (
+    "tests/compatibility",
+    "tests/quorumkit",
+    "tests/quorum/machine",
+    "tests/quorum/sqlite/test_database.py",
+    "tests/quorum/net/test_tls.py",
+    "tests/quorum/test_facades.py",
+    "tests/quorum/test_metrics.py",
+    "tests/quorum/test_patroni.py",
+    "tests/rumor/test_keyring.py",
+    "tests/rumor/wire/test_codec.py",
+    "tests/catalog/balancer/test_adapters.py",
+    "tests/catalog/interfaces/cli/test_arguments.py",
+    "tests/catalog/interfaces/cli/test_setup.py",
+    "tests/catalog/interfaces/dns/test_dns.py",
+    "tests/catalog/interfaces/http/test_connection.py",
+    "tests/catalog/interfaces/http/test_kv.py",
+    "tests/catalog/rpc/test_codec.py",
+    "tests/catalog/test_patterns.py",
+    "tests/test_docs_excerpts.py",
+    "tests/test_readme.py",
+)
+"""Tests of annotations, encodings, threads and child processes, and some for each library."""
+EXAMPLES_NEED: Final = re.compile(
+    r"^(from|import) (fastapi|grpc|httpx|pysyncobj|starlette)\b", re.MULTILINE
+)
+"""Finds the libraries of those examples that the wheel alone cannot run."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Write the lock file, or run the tests with each combination of versions."""
-    parser = argparse.ArgumentParser(prog="python -m tests.versions", description=__doc__)
-    parser.add_argument("--lock", action="store_true", help="write tests/requirements.txt anew")
+    """Write the lock file, check the wheel, or run the tests with each combination of versions."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.versions",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--lock", action="store_true", help="write tests/requirements.txt")
+    parser.add_argument("--wheel", action="store_true", help="check the distributions")
+    parser.add_argument("--quick", action="store_true", help="about a minute for each combination")
     parser.add_argument("--python", action="append", help="a version; default: all supported ones")
     parser.add_argument("--only", choices=RESOLUTIONS, help="default: newest and lowest")
-    parser.add_argument("tests", nargs="*", help="arguments for pytest; default: all tests")
+    parser.add_argument("tests", nargs="*", help="arguments for pytest")
     options = parser.parse_args(arguments)
     if options.lock:
         return lock()
-    rows = {
-        (python, versions): run(python, versions, options.tests)
-        for python in options.python or PYTHONS
-        for versions in ([options.only] if options.only else RESOLUTIONS)
-    }
-    for (python, versions), outcome in rows.items():
-        print(f"Python {python}, {versions} versions: {outcome}")
+    pythons = options.python or PYTHONS
+    if options.wheel:
+        rows = {f"Python {python}, wheel": check_wheel(python) for python in pythons}
+    else:
+        tests = [*options.tests, *(QUICK if options.quick else ())]
+        rows = {
+            f"Python {python}, {versions} versions": run_tests(python, versions, tests)
+            for python in pythons
+            for versions in ([options.only] if options.only else RESOLUTIONS)
+        }
+    for row, outcome in rows.items():
+        print(f"{row}: {outcome}")
     return int(any(outcome != "passed" for outcome in rows.values()))
 
 
 def lock() -> int:
-    """Pin the newest versions of everything that the tests, the linters and Sphinx use."""
+    """Pin everything that the tests, the linters and Sphinx use.
+
+    Existing pins are kept if they are still allowed. Delete a line or the file to get newer ones.
+    """
     command = [
-        *UV, "compile", "--quiet", "--universal", "--python-version", PYTHONS[0], "--all-extras",
+        *UV, "pip", "compile", "--universal", "--python-version", PYTHONS[0], "--all-extras",
         "--group", "test", "--group", "lint", "--group", "docs",
         "--no-annotate", "--no-emit-index-url",
         "--custom-compile-command", "python -m tests.versions --lock",
-        "--output-file", str(LOCK), "pyproject.toml",
+        "--output-file", "tests/requirements.txt", "pyproject.toml",
     ]  # fmt: skip
     return subprocess.run(command, cwd=ROOT, check=False).returncode
 
 
-def run(python: str, versions: str, tests: list[str]) -> str:
-    """Run the tests in a fresh environment; return `passed` or the step that failed."""
-    with tempfile.TemporaryDirectory(prefix="quorumkit-") as directory:
-        interpreter = Path(directory, "bin", "python")
+def run_tests(python: str, versions: str, tests: list[str]) -> str:
+    """Run the tests in a fresh environment. `lowest` means the lowest release that has a wheel."""
+    with TemporaryDirectory(prefix="quorumkit-") as directory:
+        interpreter, excluded = Path(directory, "bin", "python"), Path(directory, "excluded.txt")
+        excluded.write_text("\n".join(NOT_FREE_THREADED if python.endswith("t") else ()))
         install = [
-            *UV, "install", "--quiet", "--python", str(interpreter), "--resolution",
-            RESOLUTIONS[versions], "--editable", ".", "--requirements", "pyproject.toml",
+            *UV, "pip", "install", "--python", interpreter, "--resolution", RESOLUTIONS[versions],
+            "--only-binary", ":all:", "--no-binary", "ydiff",  # Patroni needs it; it is pure Python
+            "--excludes", excluded, "--editable", ".", "--requirements", "pyproject.toml",
             "--all-extras", "--group", "test",
         ]  # fmt: skip
         steps = {
-            f"there is no python{python}": [f"python{python}", "-m", "venv", directory],
+            f"there is no python{python}": new_environment(python, directory),
             "the installation failed": install,
-            "the tests failed": [
-                str(interpreter),
-                "-m",
-                "pytest",
-                "--numprocesses=auto",
-                "-m",
-                "not lint",
-                *tests,
-            ],
+            "the tests failed": [interpreter, "-m", "pytest", "--numprocesses=auto", *tests],
         }
-        environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}
-        for failure, command in steps.items():
-            print("+", " ".join(command), flush=True)
-            try:
-                subprocess.run(command, cwd=ROOT, env=environment, check=True)
-            except (OSError, subprocess.CalledProcessError):
-                return failure
+        return follow(steps)
+
+
+def check_wheel(python: str) -> str:
+    """Build both distributions, and run the examples with only the wheel installed."""
+    with TemporaryDirectory(prefix="quorumkit-") as directory:
+        interpreter, dist = Path(directory, "bin", "python"), Path(directory, "dist")
+        if (outcome := follow({"the build failed": [*UV, "build", "-o", dist]})) != "passed":
+            return outcome
+        (wheel,), (sources,) = dist.glob("*.whl"), dist.glob("*.tar.gz")
+        install = [*UV, "pip", "install", "--python", interpreter, "--only-binary=:all:", wheel]
+        steps = {
+            "twine failed": [
+                *UV,
+                "tool",
+                "run",
+                "twine",
+                "check",
+                "--strict",
+                wheel,
+                sources,
+            ],
+            f"there is no python{python}": new_environment(python, directory),
+            "the installation failed": install,
+        }
+        for program in [ROOT / "tests" / "without_extras.py", *examples(Path(directory))]:
+            steps[f"{program.name} failed"] = [interpreter, "-W", "error", program]
+        return follow(steps)
+
+
+def examples(directory: Path) -> list[Path]:
+    """Return the examples that need no other library; write those of the README to files."""
+    blocks = r"(?s)<!-- example: (\w+) -->\n```python\n(.*?)```"
+    for name, code in re.findall(blocks, (ROOT / "README.md").read_text()):
+        (directory / f"readme_{name}.py").write_text(code)
+    programs = [path for path in ROOT.glob("examples/*.py") if "\nPrints:\n" in path.read_text()]
+    programs += directory.glob("readme_*.py")
+    return sorted(path for path in programs if not EXAMPLES_NEED.search(path.read_text()))
+
+
+def new_environment(python: str, directory: str) -> list[object]:
+    """Return the command that makes an empty virtual environment."""
+    return [f"python{python}", "-m", "venv", "--without-pip", directory]
+
+
+def follow(steps: dict[str, list[object]]) -> str:
+    """Run commands until one fails; return its key, or `passed`."""
+    environment = {name: text for name, text in os.environ.items() if name != "PYTHONPATH"}
+    for failure, command in steps.items():
+        words = [str(word) for word in command]
+        print("+", *words, flush=True)
+        try:
+            subprocess.run(words, cwd=ROOT, env=environment, check=True)
+        except (OSError, subprocess.CalledProcessError):
+            return failure
     return "passed"
 
 

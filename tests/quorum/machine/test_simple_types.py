@@ -41,6 +41,7 @@ def attempt(convert, value):
         (Lease[int] | None, Lease(1, 2)),
         (Leases[str], LEASES),
     ],
+    ids=repr,
 )
 def test_both_converters_agree(kind, value):
     """They also accept and refuse the same input of other shapes."""
