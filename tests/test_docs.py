@@ -1,7 +1,8 @@
-"""The site has every page, and is built without a warning."""
+"""The site has every page and is built without a warning, and its code is run or marked."""
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
@@ -9,7 +10,22 @@ from pathlib import Path
 
 import pytest
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+from tests import test_docs_embedding
+
+ROOT = Path(__file__).resolve().parent.parent
+DOCS = ROOT / "docs"
+BLOCK = re.compile(r"(?m)^(?: *<!-- (.*) -->\n)? *```(.*)\n((?s:.*?))^ *```$")
+"""A fenced block, with the marker in the line above it, its language and its text."""
+NOT_CODE = ("", "text", "{toctree}", "{eval-rst}")
+RUN_WITHOUT_MARKERS = {
+    ("access-control.md", "sh"),  # test_docs_production.py
+    ("production.md", "sh"),  # the same
+    ("operations.md", "sh"),  # test_runbooks.py
+    ("extending.md", "python"),  # test_docs_extending.py
+}
+README_COMMANDS = ("demo command", "test command", "long test command")
+"""`.ci/run` runs the tests with these words, and `test_demo.py` runs the demo."""
+TESTS = [path.read_text() for path in ROOT.glob("tests/test_*.py")]
 
 
 def test_every_page_has_a_place_in_the_site():
@@ -19,6 +35,33 @@ def test_every_page_has_a_place_in_the_site():
     listed = re.findall(r"^(\w.*)$", "\n".join(tables), re.MULTILINE)
     pages = {str(path.relative_to(DOCS).with_suffix("")) for path in DOCS.rglob("*.md")}
     assert sorted(pages - {"index"}) == sorted(listed)
+
+
+def is_run(page: Path, marker: str, language: str, code: str) -> bool:
+    """Return whether a test takes all such blocks of a page, or this one by its marker's name."""
+    kind, _, name = marker.partition(": ")
+    if not name:
+        return marker in README_COMMANDS or (page.name, language) in RUN_WITHOUT_MARKERS
+    if kind in ("test", "fails"):
+        return page.name == "testing.md"
+    if any(code == example.values[0] for example in test_docs_embedding.EXAMPLES):
+        return True
+    return any(page.name in test and Path(name).stem in test for test in TESTS)
+
+
+def test_each_code_block_is_run_or_marked_as_a_fragment():
+    """A block that no test runs has `<!-- fragment -->` above it. In Python it must compile."""
+    unmarked = []
+    for page in [ROOT / "README.md", *DOCS.rglob("*.md")]:
+        for marker, language, code in BLOCK.findall(page.read_text()):
+            if (marker, language) == ("fragment", "python"):
+                compile(code, page, "exec", flags=ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
+            elif not (
+                marker == "fragment" or language in NOT_CODE or is_run(page, marker, language, code)
+            ):
+                unmarked.append(f"{page.name}: {code.splitlines()[0]}")
+
+    assert [] == unmarked
 
 
 @pytest.mark.lint

@@ -32,6 +32,23 @@ def test_each_package_with_public_names_is_in_the_reference():
     assert set() == packages - set(LISTED)
 
 
+def test_the_documents_and_examples_import_only_what_is_in_the_reference():
+    """A reader can look up each name that we show."""
+    paths = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.py")]
+    text = "".join(path.read_text() for path in paths)
+    imports = re.findall(
+        r"(?m)^ *from ((?:quorum|rumor|catalog)\S*) import (\([^)]*|[\w, ]*)", text
+    )
+    used = {(module, name) for module, names in imports for name in re.findall(r"\w+", names)}
+
+    assert set() == {
+        f"{module}.{name}"
+        for module, name in used
+        if f"{module}.{name}" not in LISTED
+        and not (module in LISTED and name in public_names(module))
+    }
+
+
 @pytest.mark.long
 def test_each_error_is_in_the_reference():
     """These are the errors in `errors.py`, and those that a listed docstring says are raised."""
