@@ -96,6 +96,7 @@ async def open_replica(
                 config=lambda: config.autopilot,
                 required=lambda: FEATURES,
             )
+            replica.server.amend_statistics = autopilot.amend
             tasks.start_soon(autopilot.run)
             requests.enter(Running(replica.server, handlers_of(autopilot), autopilot.outage))
             yield replica

@@ -80,7 +80,8 @@ def _problem(statistics: Statistics, behind: int, behind_max: int) -> str:
     if behind > behind_max:
         return f"catching up: {behind} entries behind, {behind_max} are allowed"
     members = statistics.members
-    is_observer = statistics.id in members.learners and statistics.id not in members.joining
+    is_joining = statistics.promotes_learners or statistics.id in members.joining
+    is_observer = statistics.id in members.learners and not is_joining
     return "" if statistics.vote_counts or is_observer else "its vote does not count yet"
 
 

@@ -92,7 +92,8 @@ def examine(
 ) -> Plan:
     """Read the directory and plan the recovery, without changing anything; see `recover`."""
     if not any(name.startswith("journal-") for name in disk.names(directory)):
-        raise StorageError(f"{directory} has no journal: it is not a server's data directory")
+        hint = ". Try its folder `raft`" if "raft" in disk.names(directory) else ""
+        raise StorageError(f"{directory} has no journal: it is not a server's data directory{hint}")
     try:
         lock = disk.lock(directory / "lock")
     except BlockingIOError:

@@ -26,7 +26,7 @@ from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers
 from catalog.cluster.requests import ChangeKeyring
 from catalog.config.autopilot import AutopilotConfig
-from quorum import backup, inspect
+from quorum import backup, health, inspect
 from quorum.batteries import Counter
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
@@ -134,8 +134,22 @@ async def test_a_sole_founder_with_an_empty_disk_rejoins(nursery, eventually, tm
         assert 42 == await client.read(Counter.get)
 
 
+async def test_a_learner_of_the_autopilot_is_not_ready(nursery, eventually):
+    """Its vote does not count yet, so the next server must not be stopped."""
+    servers, autopilot = Servers(nursery), evolve(FAST["autopilot"], stable_seconds=600.0)
+    servers.start("a", bootstrap_expect=1, autopilot=autopilot)
+    servers.start("b", autopilot=autopilot)
+
+    async def has_caught_up() -> bool:
+        return "b" in servers.replicas and servers.replicas["b"].server.statistics().caught_up
+
+    await eventually(has_caught_up)
+    why = health.check(servers.replicas["b"].server.statistics()).why
+    assert "its vote does not count yet" == why
+
+
 async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, caplog):
-    """The log also names the command for the recovery. The empty servers start no cluster."""
+    """So does its health. The log names the command for the recovery. No second cluster starts."""
     servers = Servers(nursery)
     for name in "abc":
         servers.start(name, bootstrap_expect=3)
@@ -148,7 +162,9 @@ async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, ca
         servers.start(name, bootstrap_expect=3, address=servers.addresses[name])
 
     async def is_reported() -> bool:
-        return "c reports that a majority has lost its data" in caplog.text
+        why = health.check(servers.replicas["c"].server.statistics()).why
+        loss = "a majority has lost its data"
+        return f"c reports that {loss}" in caplog.text and why.startswith(loss)
 
     await eventually(is_reported)
     assert "python -m quorum.recover" in caplog.text

@@ -191,8 +191,8 @@ def _remove_lost(
     leader: str,
     size: int,
 ) -> tuple[Members, str] | None:
-    if not config.remove_lost:
-        return None
+    if not config.remove_lost or not _is_safe(members.voters, states):
+        return None  # a change needs a majority of the present voters, too
     for name in members.voters:
         one = states[name]
         if name == leader or one.status is not GossipStatus.LOST:

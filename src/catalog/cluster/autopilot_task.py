@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 import trio
-from attrs import Factory, define
+from attrs import Factory, define, evolve
 
 import quorum
 from catalog.cluster.autopilot import (
@@ -286,16 +286,25 @@ class Autopilot:
             f"{loss and '; '}{loss}"
         )
 
+    def amend(self, statistics: quorum.Statistics) -> quorum.Statistics:
+        """Add what `quorum.health` needs: learners are to vote, and gossip shows empty disks."""
+        lost = () if statistics.leader else self._lost_majority(statistics.members)
+        return evolve(statistics, promotes_learners=True, lost=statistics.lost or lost)
+
     def _describe_loss(self) -> str:
-        """Return the diagnosis and the remedy if most voters are back with empty disks, or ""."""
-        members, digest = self._members, self._bootstrap.digest
+        """Return the diagnosis and the remedy if a majority is lost, or ""."""
+        lost = self._lost_majority(self._members)
+        return describe_loss(lost) if lost else ""
+
+    def _lost_majority(self, members: Members) -> tuple[str, ...]:
+        """Return the voters that are back with empty disks, if the others are no majority."""
+        digest = self._bootstrap.digest
         empty = tuple(
             name
             for name in members.voters
             if self._is_alive(name) and self._servers[name].metadata.digest != digest
         )
-        is_lost = members.cluster_id and 2 * len(empty) >= len(members.voters)
-        return describe_loss(empty) if is_lost else ""
+        return empty if members.cluster_id and 2 * len(empty) >= len(members.voters) else ()
 
     def _absence(self, name: str) -> str:
         """Return why a voter cannot vote, as gossip shows it; empty: it can."""

@@ -69,6 +69,8 @@ class Statistics:
     """The other voters whose states were last seen to differ from that of the majority."""
     awaits_comparison: bool = False
     """This server differed from the majority before its restart, and was not compared since."""
+    promotes_learners: bool = False
+    """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
 
 
 def statistics_of(state: State) -> Statistics:

@@ -63,6 +63,8 @@ class Server:
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
         self._pending = loop.pending
+        self.amend_statistics: Callable[[Statistics], Statistics] | None = None
+        """Lets a layer that manages the members add what only it knows to `statistics`."""
 
     # Requests.
 
@@ -304,7 +306,8 @@ class Server:
 
     def statistics(self) -> Statistics:
         """Return the core's state, for monitoring and tests."""
-        return self._loop.core.statistics()
+        statistics = self._loop.core.statistics()
+        return self.amend_statistics(statistics) if self.amend_statistics else statistics
 
     def counters(self) -> Counters:
         """Return the driver's counters since it started."""

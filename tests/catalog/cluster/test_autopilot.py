@@ -74,6 +74,7 @@ FIVE = {**THREE, "d": WELL, "e": WELL}
         ("abcd", "", {**THREE, "c": ILL, "d": WELL}, None),
         ("abc", "", {**THREE, "c": REPLACED}, ("ab", "")),
         ("abc", "", {"a": WELL, "b": REPLACED, "c": REPLACED}, None),
+        ("ab", "", {"a": WELL, "b": REPLACED}, None),
         ("abc", "d", {**THREE, "d": LOST}, ("abc", "")),
         ("abc", "d", {**THREE, "d": REPLACED}, None),
         # Not while too few of the rest are healthy.
