@@ -93,6 +93,8 @@ class Files:
         self.writer.run("PRAGMA synchronous = FULL")
         yield
         self.writer.run("PRAGMA synchronous = NORMAL")
+        if shutil.disk_usage(self.directory).free < 2 * WAL_BYTES_KEPT:
+            return  # moving pages into the database could take the space that compaction needs
         ((patience,),) = self.writer.run("PRAGMA busy_timeout")
         self.writer.run(f"PRAGMA busy_timeout = {WAIT_MS}")
         self.writer.run("PRAGMA wal_checkpoint(RESTART)")  # overlapping reads prevent SQLite's own

@@ -27,6 +27,7 @@ beginning with the oldest, so that a crash never leaves a gap.
 from __future__ import annotations
 
 import operator
+import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -164,6 +165,9 @@ class JournalFiles:
             report = Report(len(recovery.segments), recovery.records, recovery.dropped)
             self._begin(recovery)
             self._fill_reserve()
+            least = RESERVE_FILLS * self._layout.fill_bytes
+            if self._has_state_folder and shutil.disk_usage(directory).free < least:
+                self.reserve.lend()  # the machine may have stopped for lack of space
         except BaseException:
             self.close()
             raise
@@ -348,24 +352,35 @@ class JournalFiles:
         assert self._writer is not None, "the journal is open"
         return self._writer
 
+    @property
+    def _has_state_folder(self) -> bool:
+        return STATE_FOLDER in self._disk.names(self._layout.directory)
+
     def _make_room(self, body: Sequence[bytes], *, may_use_reserve: bool) -> None:
+        if self.reserve.is_lent and not may_use_reserve:
+            raise self._full()
         try:
             self._open_writer.make_room(body, may_use_reserve=may_use_reserve)
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise
             self.reserve.is_needed = True
-            raise DiskFull(
-                f"no space is left for {self._layout.directory}. This server acknowledges nothing "
-                "more; what it acknowledged is safe. Free some space, then restart it"
-            ) from error
+            if self._has_state_folder:
+                self.reserve.lend()
+            raise self._full() from error
+
+    def _full(self) -> DiskFull:
+        return DiskFull(
+            f"no space is left for {self._layout.directory}. This server acknowledges nothing "
+            "more; what it acknowledged is safe. Free some space, then restart it"
+        )
 
     def _fill_reserve(self) -> None:
         """Keep room for the next segment and snapshot. A journal without syncs reserves nothing."""
         layout, size = self._layout, 0
         if layout.sync:
             path = layout.directory / snapshot_name(self._outline.mark)
-            if STATE_FOLDER not in self._disk.names(layout.directory):  # else it is a checkpoint
+            if not self._has_state_folder:  # else it is a checkpoint
                 with suppress(FileNotFoundError), closing(self._disk.open(path)) as snapshot:
                     size = snapshot.size
             self.reserve.fill(RESERVE_FILLS * layout.fill_bytes + size + size // 4)

@@ -23,13 +23,15 @@ class Reserve:
     def __init__(self, disk: Disk, directory: Path) -> None:
         self.is_needed = False
         """True if a write has found the disk full since the last `fill`."""
+        self.is_lent = False
+        """True if a machine on disk has the space until the next `fill`. The log must not grow."""
         self._disk, self._path = disk, directory / RESERVE_NAME
         self._lock = threading.Lock()
 
     def fill(self, size: int) -> None:
         """Bring the file to this size. If the disk is too small, take half of what is free."""
         with self._lock:
-            self.is_needed = False
+            self.is_needed = self.is_lent = False
             start = end = self._size()
             if start > 2 * size:  # the state has shrunk, or has moved to files of its own
                 self._disk.truncate(self._path, size)
@@ -61,6 +63,13 @@ class Reserve:
                     raise
                 self._disk.truncate(self._path, 0)
         return write()
+
+    def lend(self) -> None:
+        """Free the space for a machine on disk, which must apply the log and sync to compact it."""
+        with self._lock:
+            self.is_needed = self.is_lent = True
+            if self._size():
+                self._disk.truncate(self._path, 0)
 
     def _size(self) -> int:
         try:

@@ -2,18 +2,31 @@
 
 from __future__ import annotations
 
+import shutil
 from contextlib import AsyncExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
-from quorum import CommandMachine, DiskFull, JournalStorage, Members, MemoryNetwork, open_server
+from quorum import (
+    CommandMachine,
+    Config,
+    DiskFull,
+    JournalStorage,
+    Members,
+    MemoryNetwork,
+    open_replica,
+    open_server,
+)
 from quorum.core.effects import Persist
 from quorum.core.messages import Entries
 from quorum.testing import FaultyDisk
+from tests.quorum.sqlite.shop import Shop
 
 SPACE = 400_000
+QUICK = Config(heartbeat=0.02, election_timeout=0.1)
 
 
 class Counter(CommandMachine):
@@ -76,6 +89,48 @@ async def test_a_snapshot_on_a_full_disk_replaces_the_whole_log(autojump_clock):
         await server.take_snapshot()
         assert index == await server.propose(bytes(2_000))
     assert SPACE / 2 > sum(len(disk.read(Path("/j", name))) for name in disk.names(Path("/j")))
+
+
+class CounterWithFiles(Counter):
+    """Stands for a machine on disk: it has a folder, and needs space before each snapshot."""
+
+    def __init__(self, disk: FaultyDisk) -> None:
+        super().__init__(size=1)
+        self.disk = disk
+        disk.put(Path("/j/state"), b"")
+
+    def snapshot(self):
+        self.disk.check_space(20_000)
+        return super().snapshot()
+
+
+async def test_a_machine_on_disk_gets_the_reserve_before_the_log_can_take_it(
+    autojump_clock, monkeypatch
+):
+    """So it can sync, and the log is compacted again and again."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=SPACE))
+    disk = FaultyDisk(space=SPACE)
+    async with alone(disk, CounterWithFiles(disk)) as server:
+        await server.wait_leader()
+        for _ in range(200):
+            await server.propose(bytes(5_000))
+
+
+async def test_a_machine_on_disk_gets_the_reserve_at_a_start_without_space(tmp_path, monkeypatch):
+    """It may have stopped at a command. The log is compacted before it takes another one."""
+
+    async def add(name):
+        storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
+        parts = {"storage": storage, "links": MemoryNetwork().link("ann"), "config": QUICK}
+        async with open_replica("ann", Shop(), **parts) as shop:
+            reserved = (tmp_path / "reserve").stat().st_size
+            await shop.do(Shop.run, [f"INSERT INTO items (name) VALUES ('{name}')"])
+            return bool(reserved), bool(shop.server.statistics().snapshot_index)
+
+    assert (True, False) == await add("a")
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
+    assert (False, True) == await add("b")
+    assert (tmp_path / "reserve").stat().st_size
 
 
 async def test_the_reserve_grows_with_the_state(autojump_clock):
