@@ -215,7 +215,7 @@ class Watch(Generic[R]):
         self._seen: Index = -1
         """The applied index at the last evaluation of the query."""
         self._answers: list[R] = []
-        """The newest answer, if there is one."""
+        """A copy of the newest answer, if there is one. The caller may change its own."""
 
     def __aiter__(self) -> Watch[R]:
         return self
@@ -223,10 +223,11 @@ class Watch(Generic[R]):
     async def __anext__(self) -> R:
         while True:
             await self._server.wait_applied(self._seen + 1)
-            self._seen = self._server.applied_index
+            index = self._server.applied_index
             answer = await self._ask()
+            self._seen = index  # not before, so that a cancelled caller misses nothing
             if self._answers != [answer]:
-                self._answers = [answer]
+                self._answers = [deepcopy(answer)]
                 return answer
 
 

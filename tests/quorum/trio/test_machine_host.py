@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 import pytest
 import trio
-from attrs import define, evolve
+from attrs import define, evolve, field
 
 from quorum import (
     Config,
@@ -132,6 +132,34 @@ async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
     assert 2 == await anext(ann.watch(lambda it: it.total))
     with pytest.raises(TypeError, match=r"replica\.look"):
         ann.peek(lambda it: it.total)
+
+
+async def test_a_watch_that_is_cancelled_during_its_query_misses_nothing(nursery, tmp_path):
+    """The next call asks again, although no further entry has come."""
+
+    @define
+    class Numbers:
+        in_thread: ClassVar[bool] = True
+        numbers: list[int] = field(factory=list)
+
+        @command
+        def add(self, number: int) -> None:
+            self.numbers.append(number)
+
+    def question(it):
+        token.run_sync_soon(scope.cancel)
+        cancelled.wait()
+        return it.numbers
+
+    cluster = await start_cluster(nursery, tmp_path, Numbers, names=("ann",))
+    ann, token = cluster.replicas["ann"], trio.lowlevel.current_trio_token()
+    await ann.do(Numbers.add, 2)
+    watch, cancelled = ann.watch(question), threading.Event()
+    with trio.CancelScope() as scope:
+        await anext(watch)
+    cancelled.set()
+    with trio.fail_after(10):
+        assert [2] == await anext(watch)
 
 
 @pytest.mark.long

@@ -287,6 +287,15 @@ async def test_watch_yields_each_changed_value(replicas, autojump_clock):
     assert [0, 5, 6] == seen
 
 
+async def test_a_watcher_may_change_its_answers(replicas, autojump_clock):
+    """It does not miss a value that equals what it has made of the last one."""
+    watch = replicas[0].watch(lambda counter: [counter.total])
+    (await anext(watch))[0] = 5
+    await replicas[0].do(Counter.add, 5)
+    with trio.fail_after(10):
+        assert [5] == await anext(watch)
+
+
 async def test_new_commands_wait_for_the_upgrade(replicas, autojump_clock):
     """The error tells callers how to upgrade; afterwards the commands work everywhere."""
     with pytest.raises(ValueError, match=r"upgrade\(2\)"):
