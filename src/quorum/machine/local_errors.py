@@ -19,6 +19,10 @@ _SQLITE_LOCAL: Final = frozenset({3, 5, 6, 7, 8, 9, 10, 11, 13, 14, 15, 26})
 """SQLite's primary result codes PERM, BUSY, LOCKED, NOMEM, READONLY, INTERRUPT, IOERR, CORRUPT,
 FULL, CANTOPEN, PROTOCOL and NOTADB."""
 
+_SQLITE_CORRUPT_VTAB: Final = 267
+"""The one kind of CORRUPT that SQL can cause on every replica, for example by deleting from a
+full-text index what was never added to it."""
+
 
 def raise_if_local(error: Exception) -> None:
     """Raise the local error that this exception is, wraps or contains, if there is one."""
@@ -43,7 +47,9 @@ def is_local(error: BaseException) -> bool:
         # The system gives an error number. `PermissionError("only for admins")` has none.
         return error.errno is not None or type(error) is OSError
     code = getattr(error, "sqlite_errorcode", None)
-    return isinstance(error, _ALWAYS_LOCAL) or (type(code) is int and code & 0xFF in _SQLITE_LOCAL)
+    if type(code) is int:
+        return code & 0xFF in _SQLITE_LOCAL and code != _SQLITE_CORRUPT_VTAB
+    return isinstance(error, _ALWAYS_LOCAL)
 
 
 def _with_causes(error: Exception) -> Iterator[BaseException]:

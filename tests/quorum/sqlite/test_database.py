@@ -231,6 +231,16 @@ def test_a_table_that_a_command_locks_itself_stops_no_server():
     assert "locked" in results[1].reason
 
 
+def test_a_wrong_use_of_a_full_text_index_stops_no_server():
+    """SQLite reports this as a malformed file, but all servers have the error."""
+    machine = start()
+    create = run("CREATE VIRTUAL TABLE words USING fts5(name, content=items)")
+    delete = run("INSERT INTO words (words, rowid, name) VALUES ('delete', 1, 'a')")
+    results = apply(machine, 1, create, run(ADD("a")), delete, run(ADD("b")))
+    assert "malformed" in results[2].reason
+    assert ["a", "b"] == names(machine)
+
+
 def test_the_connection_does_not_commit_for_a_command():
     """The usual ways to end a transaction in `sqlite3` fail with the reason."""
 
