@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import asynccontextmanager, suppress
+from decimal import Decimal, localcontext
 from functools import partial
 
 import pytest
@@ -12,8 +13,9 @@ from attrs import define, field
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import Members, MemoryStorage, backup
-from quorum.batteries import Changes, ChangesLost, LeaseLost, Leases, Lock, Locks, Value, hold
+from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock, Locks, Value, hold
 from quorum.core.lineage import succeeds
+from quorum.machine.state_machine import tell_recovery
 from quorum.recover import recover
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
@@ -93,6 +95,35 @@ async def test_two_restores_of_one_backup_use_no_number_twice(tmp_path):
     assert succeeds(ids[1], ids[0])
     assert succeeds(ids[2], ids[1])
     assert not succeeds(ids[1], ids[2])
+
+
+async def test_a_restored_generic_object_knows_its_types(tmp_path):
+    """They convert the arguments of a client's reads."""
+    (port,), file, kind = free_ports(1), tmp_path / "backup", Dict[tuple[int, int], str]
+    async with serve(MemoryStorage(members=ALONE), 0, kind) as app:
+        await app.do(Dict.put, (1, 2), "saved")
+        await app.server.backup(file)
+    async with (
+        serve(await restored(file), port, kind),
+        quorum.connect([f"127.0.0.1:{port}"], kind) as client,
+    ):
+        assert "saved" == await client.read(Dict.get, (1, 2))
+
+
+def test_a_recovery_hides_the_context_of_decimal():
+    """So it does the same as a command would."""
+
+    @define
+    class Share(App):
+        share: Decimal = Decimal(1)
+
+        def _after_recovery(self, at):
+            self.share /= 3
+
+    machine = quorum.Replicated(Share())
+    with localcontext(prec=2):
+        tell_recovery(machine, 100, 0)
+    assert Decimal(1) / 3 == machine.state.share
 
 
 async def test_a_recovery_ends_sessions_and_tells_watchers(autojump_clock):

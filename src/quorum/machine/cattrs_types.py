@@ -28,6 +28,9 @@ from quorum.machine.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
 T = TypeVar("T")
 
+_TIMESTAMP_YEARS: Final = range(1700, 2240)
+"""The years in which a float has room for the microseconds of a timestamp."""
+
 
 def cattrs_hooks(kind: Any, advice: str) -> Hooks:
     """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
@@ -92,7 +95,7 @@ def _sorted(items: Iterable[Any]) -> list[Any]:
 
 def _plain_datetime(moment: datetime) -> float | str:
     """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name."""
-    if moment.utcoffset() == timedelta(0):
+    if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
         return moment.timestamp()
     return f"{moment.isoformat()} {moment.tzname() or ''}"
 
@@ -103,7 +106,7 @@ def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     offset = moment.utcoffset()
-    return moment if offset is None else moment.replace(tzinfo=timezone(offset, name))
+    return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
 
 
 def _is_variable(kind: Any) -> bool:
@@ -166,7 +169,7 @@ def _converter() -> Cbor2Converter:
     converter.register_structure_hook(int, number)
     converter.register_structure_hook(float, number)
     _register(converter, _STANDARD_TYPES.__contains__, _STANDARD_TYPES.__getitem__)
-    _register(converter, is_field_type, field_type_hooks)
+    _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
     _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))
     _register(converter, needs_hooks, lambda kind: union_hooks(kind, _hooks))
     return converter

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from datetime import datetime
 from functools import cache, partial
 from typing import Any, Final
 
@@ -91,8 +92,10 @@ def is_field_type(kind: Any) -> bool:
     return is_pydantics and not is_model(kind)
 
 
-def field_type_hooks(kind: Any) -> Hooks:
+def field_type_hooks(kind: Any, hooks_of: Callable[[Any], Hooks]) -> Hooks:
     """Return the conversions of such a type. Some, like `EmailStr`, only check a plain value."""
+    if kind.__name__.endswith("Datetime"):  # like `NaiveDatetime`; CBOR needs a time zone
+        return hooks_of(datetime)
 
     def to_plain(value: Any) -> Any:
         if not isinstance(value, kind):

@@ -88,6 +88,8 @@ class Replicated(Generic[S]):
             )
         self.state: S = state
         """The object, for reading. Restoring a snapshot replaces it with a new object."""
+        self.state_type = _generic_class(state)
+        """The object's class with its type arguments, which a restored object does not know."""
         self.in_force = 1
         """The cluster's version at the last applied entry."""
         self.schema: SchemaInForce | None = None
@@ -95,7 +97,7 @@ class Replicated(Generic[S]):
         self.in_thread = is_in_thread(type(state))
         """See `InThread`."""
         self._call_bytes_max = call_bytes_max
-        self._commands = _commands(state, (), _generic_class(state))
+        self._commands = _commands(state, (), self.state_type)
         if not self._commands:
             raise ConfigError(
                 f"{type(state).__name__} has no commands: mark methods with `@command`"

@@ -260,7 +260,7 @@ def upgrade_machine(machine: StateMachine, version: int) -> None:
 def tell_recovery(machine: StateMachine, index: Index, stamp: int) -> None:
     """Call `NoticesRecovery.after_recovery`, if the state machine has it."""
     if isinstance(machine, NoticesRecovery):
-        machine.after_recovery(index, stamp)
+        Context().run(machine.after_recovery, index, stamp)  # as for commands
 
 
 def migrate_machine(machine: StateMachine, version: int) -> None:

@@ -18,6 +18,7 @@ from pydantic import (
     ConfigDict,
     Field,
     HttpUrl,
+    NaiveDatetime,
     PositiveInt,
     PrivateAttr,
     RootModel,
@@ -149,6 +150,8 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
         *((Decimal, Decimal(text)) for text in DECIMALS),
         (timedelta, timedelta(days=-99999, microseconds=1)),
         (time, time(1, 2, 3, 4, UTC, fold=1)),
+        (datetime, datetime.max.replace(tzinfo=UTC)),
+        (NaiveDatetime, datetime.fromisoformat("2026-01-01T12:00")),
         *(
             (type(each), each)
             for text in ("10.0.0.1", "::1")

@@ -50,7 +50,7 @@ def check_query(query: Callable[..., Any]) -> None:
         )
 
 
-def find_query(machine: Replicated[Any], root: Any, name: str) -> tuple[Path, Command]:
+def find_query(machine: Replicated[Any], name: str) -> tuple[Path, Command]:
     """Return the path and the converter of the query `field.method`.
 
     Raise `MachineTooOld` if this release has no such method, and TypeError if it is not a query.
@@ -61,4 +61,4 @@ def find_query(machine: Replicated[Any], root: Any, name: str) -> tuple[Path, Co
     if query is None:
         raise MachineTooOld(f"{type(state).__name__} has no method {name!r:.100}")
     check_query(query)
-    return path, describe(root, path, query)
+    return path, describe(machine.state_type, path, query)

@@ -65,8 +65,6 @@ class Service:
         self._server = server
         self._links = links
         self._replicated = machine
-        state = machine and machine.state
-        self._type = getattr(state, "__orig_class__", type(state))
         self._request_bytes = 0
         self._backups: dict[Connection, tuple[Index, StoredSnapshot]] = {}
         """The open snapshot of each client that is taking a backup, and its index."""
@@ -173,7 +171,7 @@ class Service:
     async def _read(self, call: bytes, seen: bytes, seconds: float) -> bytes | None:
         """Return the query's answer once its digest is not `seen`; None after `seconds`."""
         name, plain, schema = _decode_call(call)
-        path, query = find_query(self._machine, self._type, name)
+        path, query = find_query(self._machine, name)
         arguments = _convert(name, partial(query.client_arguments, plain, schema), MachineTooOld)
 
         def ask(state: Any) -> bytes:
