@@ -181,21 +181,24 @@ async def test_a_client_agent_refuses_a_deleted_token_at_its_next_use(
         await user(cluster, "c1", "old").ask(LocalServices())
 
 
+@pytest.mark.parametrize("pushed", [False, True], ids=["polled", "pushed"])
 @pytest.mark.parametrize("end", ["deleted", "expired", "expired but not yet deleted"])
 async def test_a_stream_from_a_server_ends_with_its_token(
-    cluster, autojump_clock, monkeypatch, end
+    cluster, autojump_clock, monkeypatch, end, pushed
 ):
     """The client agent still has the token in its cache, so the server has to notice the end."""
     monkeypatch.setattr(resolver, "time", trio.current_time)
     monkeypatch.setattr(server, "time", trio.current_time if end == "expired" else lambda: 0.0)
     rules = READ_NODES | {"service": {"db": {"policy": "read"}}}
-    expires = None if end == "deleted" else trio.current_time() + 5
+    expires = None if end == "deleted" else trio.current_time() + 1
     token, root = await create(cluster, rules, "reader", expires), user(cluster, "s1", ROOT)
-    async with user(cluster, "c1", "reader").subscribe("db") as db:
+    reader = cluster.nodes["c1"].with_token("reader")
+    reader.multiplexed = pushed
+    async with ScopedCatalog(reader).subscribe("db") as db:
         await anext(db)
         await root.register(Service("db", port=1))
         assert 1 == (await anext(db)).instance.service.port
-        await trio.sleep(5)
+        await trio.sleep(1)
         if end == "deleted":
             await delete(cluster, token)
         await root.register(Service("db", port=2))
