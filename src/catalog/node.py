@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from datetime import datetime
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar
 
 import trio
 from attrs import evolve
@@ -73,6 +73,8 @@ LEAVE_SECONDS_MAX: Final = 5.0
 """Limit for each step of leaving."""
 RESPONSE_SECONDS: Final = 0.5
 """Time between the response to `Leave` and the end of the node, in which the caller gets it."""
+NOT_WAITED: Final = object()
+"""Marks a task in `Task.custom_sleep_data`, which trio clears whenever the task has waited."""
 
 
 class RunningNode(Registry):
@@ -214,13 +216,22 @@ class RunningNode(Registry):
 
     async def ask(self, request: Request[T]) -> T:
         """See `Registry.ask`; a request without a token gets the default one of this node."""
-        # Some handlers never yield, so a loop of calls would block the node.
-        await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint_if_cancelled()
         request = self._with_token(request, own=False)
-        if isinstance(request, Query) and request.after is not None:
-            return cast("T", await self._shared_reads.read(request))
-        answer: T = unpacked(await self._dispatcher.answer(request))
-        return answer
+        task = trio.lowlevel.current_task()
+        task.custom_sleep_data = NOT_WAITED
+        try:
+            if isinstance(request, Query) and request.after is not None:
+                answer: Any = await self._shared_reads.read(request)
+            else:
+                answer = await self._dispatcher.answer(request)
+        except Exception:
+            await trio.lowlevel.cancel_shielded_checkpoint()
+            raise
+        if task.custom_sleep_data is NOT_WAITED:  # a loop of such calls would block the node
+            await trio.lowlevel.cancel_shielded_checkpoint()
+        result: T = unpacked(answer)
+        return result
 
     async def wait_leader(self) -> str:
         """Wait until a leader answers; return its name. Use trio's timeouts to limit the wait."""

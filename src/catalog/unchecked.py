@@ -18,7 +18,7 @@ from catalog.limits import EMPTY
 
 T = TypeVar("T")
 
-_set = object.__setattr__  # the classes are frozen
+_setter_of = object.__setattr__.__get__  # the classes are frozen
 _new = object.__new__
 
 
@@ -26,8 +26,9 @@ def evolve_unchecked(original: T, /, **changes: object) -> T:
     """Return a copy of a frozen value with some fields changed, as `attrs.evolve` does."""
     kind: Any = original.__class__
     copy: T = _new(kind)
+    assign = _setter_of(copy)
     for name in _names(kind):
-        _set(copy, name, changes[name] if name in changes else getattr(original, name))
+        assign(name, changes[name] if name in changes else getattr(original, name))
     return copy
 
 
@@ -54,6 +55,7 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
                     hooks[field.name] = converter.get_structure_hook(field.type), field.type
                 defaults.append((field.name, *_default_of(field)))
         value: Any = _new(kind)
+        assign = _setter_of(value)
         for name, plain in data.items():
             try:
                 hook, type_ = hooks[name]
@@ -61,11 +63,11 @@ def structure_hook(kind: type, converter: BaseConverter) -> Callable[[Any, Any],
                 raise TypeError(
                     f"{kind.__name__} has no field {name!r:.80} here; a newer release may have it"
                 ) from None
-            _set(value, name, plain if plain.__class__ is type_ else hook(plain, type_))
+            assign(name, plain if plain.__class__ is type_ else hook(plain, type_))
         if len(data) < len(defaults):
             for name, default, make in defaults:
                 if name not in data:
-                    _set(value, name, default if make is None else make(value))
+                    assign(name, default if make is None else make(value))
         return value
 
     return structure

@@ -27,13 +27,13 @@ from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import datetime
 from decimal import Decimal
-from functools import cache
+from functools import cache, partial
 from types import MappingProxyType, NoneType, UnionType
 from typing import Any, Final, TypeVar, Union, get_args, get_origin, overload
 from uuid import UUID
 
 import cbor2
-from attrs import define, field, frozen, has
+from attrs import define, field, has
 from cattrs import BaseConverter, ForbiddenExtraKeysError
 from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
@@ -78,14 +78,14 @@ def unstructure(value: object, kind: Any = None) -> Any:
     """Return a value as the types of CBOR; see `dumps`."""
     if isinstance(kind, Format):
         return kind.unstructure(value)
-    return _converter(validate=False).unstructure(value, unstructure_as=kind)
+    return _unstructure_hook(value.__class__ if kind is None else kind)(value)
 
 
 def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
     """Return the value for the result of `unstructure`; see `loads`."""
     if isinstance(kind, Format):
         return kind.structure(plain, validate=validate)
-    return _converter(validate=validate).structure(plain, kind)
+    return _structure_hook(kind, validate)(plain, kind)
 
 
 def tag_of(kind: Any) -> str:
@@ -101,8 +101,9 @@ def _tag_of(kind: Any) -> str:
 
 def tagged(value: object) -> Any:
     """Return the fields of a value, with its tag as "type", or as "@type" if that is taken."""
-    plain = _converter(validate=False, embedding=False).unstructure(value)
-    plain["@type" if "type" in plain else "type"] = tag_of(value.__class__)
+    kind: Any = value.__class__
+    plain = _unstructure_hook(kind, embedding=False)(value)
+    plain["@type" if "type" in plain else "type"] = _tag_of(kind)
     return plain
 
 
@@ -189,7 +190,7 @@ def loads(
     return value
 
 
-@frozen
+@define
 class Packed:
     """An encoded value, as received: an agent that only forwards it does not decode it."""
 
@@ -269,11 +270,12 @@ def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], 
 
         return structure_fixed
     element = arguments[0]
+    element_hook = cache(partial(converter.get_structure_hook, element))  # it may refer to `kind`
 
     def hook(value: object, _: Any) -> Any:
         if not isinstance(value, list):
             raise TypeError(f"expected an array, not {value!r:.100}")
-        convert = converter.get_structure_hook(element)
+        convert = element_hook()
         return tuple([convert(item, element) for item in value])
 
     return hook
@@ -426,6 +428,16 @@ def _is_mapping(kind: Any) -> bool:
 
 def _is_plain_class(kind: Any) -> bool:
     return isinstance(kind, type) and get_origin(kind) is None and has(kind)
+
+
+@cache
+def _structure_hook(kind: Any, validate: bool) -> Callable[[Any, Any], Any]:  # noqa: FBT001 - a faster key
+    return _converter(validate=validate).get_structure_hook(kind)
+
+
+@cache
+def _unstructure_hook(kind: Any, *, embedding: bool = True) -> Callable[[Any], Any]:
+    return _converter(validate=False, embedding=embedding).get_unstructure_hook(kind)
 
 
 @cache

@@ -110,13 +110,15 @@ class ServerRoute:
         budget = RetryBudget(self._hold, self._random)
         while True:
             leader, differs = None, False
+            error: CatalogError | None = None
             try:
                 return await self._answer(request)
+            except quorum.NotLeader as refusal:  # the usual case at a follower needs no error text
+                leader = refusal.leader
             except quorum.QuorumError as refusal:
-                error = self._translate(refusal, request)
+                error = _translate(refusal, request)
                 if not isinstance(error, NoLeader | Busy):
                     raise error from refusal
-                leader = refusal.leader if isinstance(refusal, quorum.NotLeader) else None
                 differs = isinstance(refusal, quorum.StateDiffers)
             except OtherServer as other:
                 address = self._servers().get(other.name)
@@ -128,7 +130,7 @@ class ServerRoute:
             except NoLeader as refusal:
                 error = refusal
             if no_forward:
-                raise NotLeading(str(error))
+                raise NotLeading(str(error or self._no_leader()))
             for address in self._others(request, leader, differs=differs):
                 try:
                     return await self._connections.fetch(
@@ -141,7 +143,7 @@ class ServerRoute:
                 except ConnectionLost:
                     if not request.REPEATABLE:
                         raise
-            await budget.pause(error)
+            await budget.pause(error or self._no_leader())
 
     def _others(self, request: Request[Any], leader: str | None, *, differs: bool) -> list[Address]:
         """Return the servers that can perhaps answer what this one cannot.
@@ -179,22 +181,24 @@ class ServerRoute:
         server = self._local()
         return server if isinstance(server, str) else server.outage()
 
-    def _translate(self, error: quorum.QuorumError, request: Request[Any]) -> CatalogError:
-        match error:
-            case quorum.NotLeader():
-                return NoLeader(f"{self._outage()}; nothing was written")
-            case quorum.Overloaded():
-                return Busy(str(error))
-            case quorum.Superseded() | quorum.StateDiffers(never_happened=True):
-                return NoLeader(str(error))
-            case quorum.Indeterminate():
-                return Indeterminate(str(error))
-            case quorum.Stopped():
-                return NoServers(str(error))
-            case _ if request.ANSWERER is Answerer.LEADER:  # the server is about to stop for good
-                return Indeterminate(str(error))
-            case _:
-                return NoServers(str(error))
+    def _no_leader(self) -> NoLeader:
+        return NoLeader(f"{self._outage()}; nothing was written")
+
+
+def _translate(error: quorum.QuorumError, request: Request[Any]) -> CatalogError:
+    match error:
+        case quorum.Overloaded():
+            return Busy(str(error))
+        case quorum.Superseded() | quorum.StateDiffers(never_happened=True):
+            return NoLeader(str(error))
+        case quorum.Indeterminate():
+            return Indeterminate(str(error))
+        case quorum.Stopped():
+            return NoServers(str(error))
+        case _ if request.ANSWERER is Answerer.LEADER:  # the server is about to stop for good
+            return Indeterminate(str(error))
+        case _:
+            return NoServers(str(error))
 
 
 class NoRoute:
@@ -256,7 +260,7 @@ class Forwarder:
         if self._hint and self._current and request.ANSWERER is Answerer.LEADER:
             leader = await self._hint(self._current)
         while True:
-            error = NoServers(NO_SERVER)
+            error: NoServers | None = None
             if trio.current_time() >= self._until:
                 self._current, self._until = None, inf
             for address in self._in_order(leader or self._current):
@@ -278,7 +282,7 @@ class Forwarder:
                     return answer
                 if self._current == address:
                     self._current = None
-            await budget.pause(error)
+            await budget.pause(error or NoServers(NO_SERVER))
 
     def _in_order(self, preferred: Address | None) -> Iterator[Address]:
         """Yield the agents to ask: first the preferred one, last those in doubt."""

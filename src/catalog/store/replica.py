@@ -95,10 +95,10 @@ class Replica:
         if command.reads_only:
             await self.barrier()
             return self.store.run(command)
-        # Without this wait, each write from another connection would start its own Raft round.
+        if (leader := self.server.leader) not in (None, self.server.id):
+            raise NotLeader(leader)  # before the work of appending
         if self._proposing:
-            with trio.move_on_after(GROUP_SECONDS_MAX):
-                await self._next_group.park()
+            await self._wait_for_group()
         self._proposing += 1
         try:
             return await self._append(request.entry.data)
@@ -106,6 +106,17 @@ class Replica:
             self._proposing -= 1
             if not self._proposing:
                 self._next_group.unpark_all()
+
+    async def _wait_for_group(self) -> None:
+        """Wait for the present writes; otherwise each further one would start a Raft round."""
+        if self._next_group:  # the first one of the group has the timer for all
+            await self._next_group.park()
+            return
+        try:
+            with trio.move_on_after(GROUP_SECONDS_MAX):
+                await self._next_group.park()
+        finally:
+            self._next_group.unpark_all()
 
     async def propose(self, command: Command[Any]) -> Applied:
         """Append a command of this server's own, which may be `internal`, to the log."""

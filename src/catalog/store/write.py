@@ -6,11 +6,12 @@ the servers need its class: the agents in between pass on the bytes of both comm
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from itertools import repeat
 from typing import Any
 
-from attrs import field, frozen
+from attrs import define, field, frozen
 
 from catalog.errors import PermissionDenied, ProtocolError
 from catalog.rpc.codec import (
@@ -89,41 +90,43 @@ def encode(command: Command[Any]) -> bytes:
     return dumps(command, _FOR_ENCODING, bytes_max=COMMAND_BYTES_MAX)
 
 
-@frozen
+@define
 class AppliedFormat(Format):
     """The format of `Applied`, whose values have the types that the command declares."""
 
     name = "result"
-
     command: Command[Any] | None
     """`None` at an agent that only forwards the command."""
 
     def unstructure(self, applied: Applied) -> Any:
         """See `Format.unstructure`."""
-        value = applied.value
-        if value is not None:
-            value = unstructure(value, self._result_type)
-        parts = [one.unstructure(part) for part, one in self._with_formats(applied.parts)]
-        return [applied.index, applied.refusal, applied.detail, parts, value]
+        return _plain_outcome(applied, self.command)
 
     def structure(self, plain: Any, *, validate: bool) -> Applied:
         """See `Format.structure`."""
-        index, refusal, detail, parts, value = plain
-        if value is not None:
-            value = structure(value, self._result_type, validate=validate)
-        found = [one.structure(part, validate=validate) for part, one in self._with_formats(parts)]
-        return Applied(index, refusal and refusal_code(refusal), detail, tuple(found), value)
+        return _outcome_of(plain, self.command, validate=validate)
 
-    @property
-    def _result_type(self) -> Any:
-        return Any if self.command is None else self.command.RESULT
 
-    def _with_formats(self, parts: Any) -> Any:
-        """Return pairs of each part's outcome and its format."""
-        if not parts:
-            return ()
-        commands = repeat(None) if self.command is None else parts_of(self.command)
-        return zip(parts, map(AppliedFormat, commands), strict=False)
+def _plain_outcome(applied: Applied, command: Command[Any] | None) -> Any:
+    value, parts = applied.value, []
+    if value is not None:
+        value = unstructure(value, Any if command is None else command.RESULT)
+    if applied.parts:
+        parts = list(map(_plain_outcome, applied.parts, _parts_if_known(command)))
+    return [applied.index, applied.refusal, applied.detail, parts, value]
+
+
+def _outcome_of(plain: Any, command: Command[Any] | None, *, validate: bool) -> Applied:
+    index, refusal, detail, parts, value = plain
+    if value is not None:
+        value = structure(value, Any if command is None else command.RESULT, validate=validate)
+    if parts:
+        parts = map(partial(_outcome_of, validate=validate), parts, _parts_if_known(command))
+    return Applied(index, refusal and refusal_code(refusal), detail, tuple(parts), value)
+
+
+def _parts_if_known(command: Command[Any] | None) -> Iterable[Command[Any] | None]:
+    return repeat(None) if command is None else parts_of(command)
 
 
 def _encoded(command: Command[Any] | Encoded) -> Encoded:

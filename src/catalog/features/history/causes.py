@@ -56,7 +56,7 @@ def describe_instance(before: Instance | None, after: Instance | None) -> Iterat
         status = before.status if cause else None
         yield Description(f"{before.service.id} deregistered", cause, status)
         return
-    name, status = after.service.id, after.status
+    name = after.service.id
     if before is None:
         yield Description(f"{name} registered", why_failing(after))
         return
@@ -66,6 +66,7 @@ def describe_instance(before: Instance | None, after: Instance | None) -> Iterat
         yield Description(f"{name} has a new definition")
     checks = _changed_checks(before.all_checks, after.all_checks, after.node.name, after.service)
     for check, cause in checks:
+        status = after.status
         yield Description(f"{name} is {status.value}", cause, status, check)
 
 

@@ -145,13 +145,14 @@ class AntiEntropy:
         before = local.registrations.get(service.id) or Registration()
         if request.owner and request.owner == before.owner and before.service is not None:
             service = evolve(service, terminating=before.service.terminating)
-        request = evolve(request, service=service)
+        if service is not request.service:
+            request = evolve(request, service=service)
         if request.owner and request.owner < before.owner:
             before.claims[request.owner] = request
             return self._index
-        before = evolve(before)  # a copy, to undo a refusal
-        known = before.service
-        if known is None and not is_host_name(service.name):
+        if (known := before.service) is not None:
+            before = evolve(before)  # a copy, to undo a refusal
+        elif not is_host_name(service.name):
             log.warning(
                 "DNS cannot find service %r: names there have letters, digits, '-' and '_' only",
                 service.name,

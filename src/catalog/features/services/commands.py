@@ -7,14 +7,14 @@ has ended.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
 from catalog import WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
-from catalog.features.services.checks import GOSSIP_CHECK, Status
+from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.limits import check_extensions
 from catalog.features.services.records import NODE, NodeRecord
 from catalog.features.services.table import SERVICE_TABLE
@@ -137,9 +137,10 @@ class RegisterService(Command[Instance | None]):
         check_cas(self.cas, old and old.service, _SERVICE, service.id, self.node)
         if self.keep_checks and old is not None:
             service = evolve_unchecked(service, checks=old.service.checks)
-        for check_id in service.named_checks():
+        defined = service.named_checks()
+        for check_id in defined:
             _require_free(record, check_id, service.id)
-        checks = _checks_of(service, old, index)
+        checks = _checks_of(service.name, defined, old, index)
         if old is None or old.service != service or old.checks != checks:
             view, created = record.view, index if old is None else old.create_index
             if old is not None and old.service == service:
@@ -429,7 +430,9 @@ def _put_check(
         db[SERVICE_TABLE].set_check(record, owner, check.id, written(check, old, db.applied))
 
 
-def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[CheckState, ...]:
+def _checks_of(
+    service: str, defined: Mapping[str, Check], old: Instance | None, index: int
+) -> tuple[CheckState, ...]:
     """Return the checks of a service that is registered in place of `old`.
 
     Registering a service removes no check, as in Consul: a client that changes its tags need not
@@ -437,8 +440,8 @@ def _checks_of(service: Service, old: Instance | None, index: int) -> tuple[Chec
     """
     known = {} if old is None else {state.id: state for state in old.checks}
     checks = []
-    for check_id, check in service.named_checks().items():
-        new = CheckState.begin(check_id, check, service.name, index)
+    for check_id, check in defined.items():
+        new = CheckState.begin(check_id, check, service, index)
         state = known.pop(check_id, new)
         if (state.name, state.notes, state.kind) != (new.name, new.notes, new.kind):
             state = evolve_unchecked(

@@ -116,7 +116,7 @@ class Service:
         for check in value:
             if not isinstance(check, Check):
                 raise TypeError(f"Service.checks must hold checks, not {check!r}")
-        if len(self.named_checks()) != len(value):
+        if len(value) > 1 and len(self.named_checks()) != len(value):
             raise ValueError(f"Service.checks: two checks of {self.id!r} have one id")
 
     def named_checks(self) -> dict[str, Check]:
@@ -125,9 +125,10 @@ class Service:
         As in Consul, the only check without an ID gets `service:<id>`; of several, each gets
         `service:<id>:<n>`, counted from 1.
         """
-        single = len(self.checks) == 1
+        if len(self.checks) == 1:
+            return {self.checks[0].id or f"service:{self.id}": self.checks[0]}
         return {
-            check.id or f"service:{self.id}{'' if single else f':{number}'}": check
+            check.id or f"service:{self.id}:{number}": check
             for number, check in enumerate(self.checks, 1)
         }
 
