@@ -11,25 +11,16 @@ it.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import cached_property, partial
-from time import time_ns
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import cached_property
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
-
-import trio
 
 from catalog.client import Registry, Scoped
 from catalog.config.tls import Trust
 from catalog.errors import (
-    CatalogError,
-    Indeterminate,
-    NotRegistered,
-    PermissionDenied,
     Refused,
-    Unavailable,
 )
 from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
@@ -38,12 +29,12 @@ from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import FencingToken, KeyValue
+from catalog.features.local.owner import open_registration
 from catalog.features.local.requests import (
     Deregister,
     DeregisterLocalCheck,
     Drain,
     Heartbeat,
-    Hold,
     Maintain,
     Register,
     RegisterLocalCheck,
@@ -65,19 +56,9 @@ from catalog.store.query import WAIT_SECONDS_MAX
 from catalog.store.transactions import Transaction
 from catalog.store.write import Write
 from catalog.watch.subscriptions import Subscribing, TableSubscription
-from quorumkit.backoff import pauses
-from quorumkit.nursery import background_task
-
-log = logging.getLogger("catalog")
 
 T = TypeVar("T")
 
-DEREGISTER_SECONDS = 2.0
-"""The timeout for deregistering at the end of `registered`. The agent then continues alone."""
-REGISTER_PAUSE_SECONDS = (0.25, 5.0)
-"""The first and the longest pause between attempts to register again."""
-HOLD_PAUSE_SECONDS = (0.25, 0.5)
-"""The range of the pause after a registration has lost its connection to the agent."""
 SESSION_SECONDS = 15.0
 """The default of a session's TTL and lock-delay."""
 
@@ -192,8 +173,7 @@ class Catalog(Registry):
         """
         await self.ask(Heartbeat(service_id, status, output))
 
-    @asynccontextmanager
-    async def registered(self, service: Service) -> AsyncIterator[int]:
+    def registered(self, service: Service) -> AbstractAsyncContextManager[int]:
         """Register a service during the block.
 
         Several processes may register the same ID, such as the workers of a web server, or an old
@@ -206,51 +186,7 @@ class Catalog(Registry):
         process is killed, the service stays registered: a TTL check with
         `deregister_critical_after` removes it.
         """
-        owner = f"{time_ns():020}-{uuid4().hex[:8]}"
-        request = Register(service, keep=self.is_remote, owner=owner)
-        refused = False
-        try:
-            async with background_task(self.nursery, partial(self._hold, request)):
-                try:
-                    index = await self.ask(request)
-                except ValueError:
-                    refused = True  # after any other error the agent may have it, and would keep it
-                    raise
-                yield index
-        finally:
-            if not refused:
-                await self._deregister(service.id, owner)
-
-    async def _hold(self, request: Register) -> None:
-        """Show the agent that this process lives; register again after each lost connection."""
-        hold = Hold(request.service.id, request.owner)
-        with suppress(CatalogError, ValueError):
-            await self.ask(hold)
-        while True:
-            await trio.sleep(self.random.uniform(*HOLD_PAUSE_SECONDS))
-            async with background_task(self.nursery, partial(self._register_again, request)):
-                with suppress(CatalogError, ValueError):
-                    await self.ask(hold)
-
-    async def _register_again(self, request: Register) -> None:
-        pause = pauses(*REGISTER_PAUSE_SECONDS, self.random)
-        while True:
-            try:
-                await self.ask(request)
-            except (CatalogError, ValueError) as error:
-                log.info("service %r is not registered yet: %s", request.service.id, error)
-                await trio.sleep(next(pause))
-            else:
-                return
-
-    async def _deregister(self, service_id: str, owner: str) -> None:
-        with (
-            trio.move_on_after(DEREGISTER_SECONDS, shield=True),
-            # Another client removed it, or the agent will remove it shortly. A token is denied only
-            # if the service is not this owner's.
-            suppress(NotRegistered, Unavailable, Indeterminate, PermissionDenied),
-        ):
-            await self.ask(Deregister(service_id, owner=owner))
+        return open_registration(self, service)
 
     async def lookup(
         self,

@@ -97,7 +97,7 @@ class Feature:
     """
 
     name: str = field(validator=check_name)
-    """Identifies the feature among servers, and in the rules of access control."""
+    """Identifies the feature among servers, and in the rules of access control; no `,` or `:`."""
     tables: Sequence[BaseTable[Any, Any]] = ()
     commands: Sequence[type[Command[Any]]] = ()
     queries: Sequence[type[Query[Any]]] = ()
@@ -112,6 +112,10 @@ class Feature:
     on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
     """Work for the leader. Each function runs after an election and after changes of the members.
     It returns the seconds until it is due anyway, or `None`. After an error it is repeated."""
+
+    def __attrs_post_init__(self) -> None:
+        if "," in self.name or ":" in self.name:  # they separate features and versions in gossip
+            raise ConfigError(f"the name of a feature cannot contain ',' or ':': {self.name!r}")
 
 
 def requests_of(

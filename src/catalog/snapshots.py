@@ -88,10 +88,10 @@ async def save(catalog: Catalog) -> AsyncIterator[bytes]:
     yield MARK + json.dumps(head, sort_keys=True).encode() + b"\n"
     digest, offset = sha256(), 0
     while offset < mark.size:
-        piece = await catalog.ask(ReadSnapshot(mark.token, offset))
-        digest.update(piece)
-        offset += len(piece)
-        yield piece
+        chunk = await catalog.ask(ReadSnapshot(mark.token, offset))
+        digest.update(chunk)
+        offset += len(chunk)
+        yield chunk
     if digest.digest() != mark.sha256:
         raise CatalogError("the snapshot was damaged during the download: save it again")
 
@@ -207,9 +207,9 @@ async def restore(catalog: Catalog, data: bytes) -> int:
     count = max(1, -(-len(image) // SNAPSHOT_CHUNK_BYTES))
     for number in range(count):
         start = number * SNAPSHOT_CHUNK_BYTES
-        piece = image[start : start + SNAPSHOT_CHUNK_BYTES]
+        chunk = image[start : start + SNAPSHOT_CHUNK_BYTES]
         last = checksum if number == count - 1 else b""
-        applied = await catalog.ask(RestoreChunk(name, number, piece, last))
+        applied = await catalog.ask(RestoreChunk(name, number, chunk, last))
         if not applied.ok:
             raise Refused(applied)
     return applied.index

@@ -8,8 +8,9 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.api import DEREGISTER_SECONDS, Catalog
+from catalog.api import Catalog
 from catalog.errors import Indeterminate, NoLeader
+from catalog.features.local.owner import DEREGISTER_SECONDS
 from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
 

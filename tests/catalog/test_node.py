@@ -10,6 +10,7 @@ import attrs
 import pytest
 import trio
 from attrs import frozen
+from trio.testing import assert_checkpoints
 
 from catalog import (
     AccessConfig,
@@ -32,7 +33,8 @@ from catalog import (
     request,
     unpacked,
 )
-from catalog.cluster.requests import Metrics
+from catalog.cluster.requests import Metrics, Reload
+from catalog.testing import open_cluster
 
 
 @request(Answerer.AGENT)
@@ -207,6 +209,28 @@ async def test_features_that_do_not_fit_are_refused(features, text):
     with pytest.raises(ConfigError, match=text):
         async with open_node(server(), *features):
             pass
+
+
+@pytest.mark.parametrize("name", ["acme:gpus", "gpus,disks"])
+def test_a_name_that_gossip_cannot_carry_is_refused(name):
+    """The other servers would ignore this one, or take it to have other features."""
+    with pytest.raises(ConfigError, match="cannot contain"):
+        Feature(name)
+
+
+async def test_a_request_that_never_waits_is_a_checkpoint(autojump_clock):
+    """A loop of such requests does not block the node, whether they succeed or fail."""
+    async with open_cluster(GREETINGS, servers=1) as cluster:
+        node = await cluster.leader()
+        with assert_checkpoints():
+            await node.ask(Greet("ann"))
+        with assert_checkpoints(), pytest.raises(ValueError, match="no configuration file"):
+            await node.ask(Reload())
+        with trio.CancelScope() as scope:
+            scope.cancel()
+            await node.ask(Greet("ann"))
+
+    assert scope.cancelled_caught
 
 
 async def test_access_control_without_a_guard_is_refused():

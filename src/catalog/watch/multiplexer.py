@@ -54,7 +54,11 @@ class Transport(Protocol):
 
 
 class Direct:
-    """Sends one request for each answer."""
+    """Sends one request for each answer.
+
+    It is for subscriptions that each have a token or a data centre of their own. A session has only
+    one of both, and a server keeps few sessions; for these requests it keeps nothing.
+    """
 
     wait = SIGN_OF_LIFE_SECONDS
 

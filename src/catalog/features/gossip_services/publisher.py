@@ -43,9 +43,6 @@ class RecordPublisher:
         self._failed: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
         self._wakeup = trio.Event()
-        local.observers.append(self._note)
-        for key in local.registrations:
-            self._note(key)
 
     def admit(self, service: Service) -> Service:
         """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
@@ -83,7 +80,8 @@ class RecordPublisher:
             self._wakeup = trio.Event()
             await self._flush()
 
-    def _note(self, key: str) -> None:
+    def note(self, key: str) -> None:
+        """Note that a registration has changed; `publish` or `run` then writes its record."""
         if (service := self._service(key)) is not None:
             self._names[key] = service.name
         if key in self._names or (key == NODE and self._names):

@@ -79,6 +79,9 @@ class Publisher(Protocol):
     def admit(self, service: Service) -> Service:
         """Return a service as it is registered; raise `ValueError` if it cannot be published."""
 
+    def note(self, key: str) -> None:
+        """Note that a registration has changed."""
+
     async def publish(self, key: str) -> int | None:
         """Publish a changed registration; return its index, or `None` if the servers have it."""
 
@@ -100,7 +103,8 @@ class AntiEntropy:
         agents: Callable[[], int] = lambda: 1,
         publisher: Callable[[LocalState], Publisher] | None = None,
     ) -> None:
-        self.local = LocalState(node)
+        self.local = LocalState(node, self._tell_publisher)
+        self._publisher = None if publisher is None else publisher(self.local)
         self._ask = ask
         self._tokens = TokenWriter(ask, self.local)
         self._pace = SyncInterval(interval, random)
@@ -132,7 +136,10 @@ class AntiEntropy:
         self._returning = () if files is None else files.saved.others
         if files is not None:
             self.local.restore(files.saved, files.load_results(), now=self._compare_at)
-        self._publisher = None if publisher is None else publisher(self.local)
+
+    def _tell_publisher(self, key: str) -> None:
+        if self._publisher is not None:
+            self._publisher.note(key)
 
     # Requests. Those that change something return the index at which the catalog has the change.
 

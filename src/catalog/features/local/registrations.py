@@ -82,14 +82,14 @@ class LocalState:
     Call `expire` at `deadline`.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, on_change: Callable[[str], None] = lambda _key: None) -> None:
         self.node = node
         self.registrations: dict[str, Registration] = {NODE: Registration()}
         """The registrations by service ID; see `NODE`."""
         self.changed: dict[str, None] = {}
         """Keys of the registrations that changed; the reader removes them."""
-        self.observers: list[Callable[[str], None]] = []
-        """Each one is called with the key of a registration that has changed."""
+        self._on_change = on_change
+        """Called with the key of a registration that has changed."""
         self.redefined: dict[str, None] = {}
         """IDs of checks that were added, removed or redefined; the reader removes them. TTL
         checks are left out, because the agent does not run them."""
@@ -384,8 +384,7 @@ class LocalState:
 
     def _note_change(self, key: str) -> None:
         self.changed[key] = None
-        for observer in self.observers:
-            observer(key)
+        self._on_change(key)
 
     def _begin(self, key: str, check_id: str, check: Check, *, now: float) -> None:
         found = self.registrations[key]

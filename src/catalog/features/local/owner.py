@@ -1,0 +1,89 @@
+"""The program's end of a registration that lasts as long as a block; see `Catalog.registered`.
+
+The program is an *owner* of the service (`Register.owner`). It keeps a `Hold` request open, by
+whose end the agent learns that the program has ended. If that request fails, the agent may have
+restarted, so the program registers again.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from time import time_ns
+from typing import TYPE_CHECKING
+from uuid import uuid4
+
+import trio
+
+from catalog import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
+from catalog.features.local.requests import Deregister, Hold, Register
+from catalog.features.services.values import Service
+from quorumkit.backoff import pauses
+from quorumkit.nursery import background_task
+
+if TYPE_CHECKING:
+    from catalog import Registry
+
+log = logging.getLogger("catalog")
+
+DEREGISTER_SECONDS = 2.0
+"""The timeout for deregistering at the end of `registered`. The agent then continues alone."""
+REGISTER_PAUSE_SECONDS = (0.25, 5.0)
+"""The first and the longest pause between attempts to register again."""
+HOLD_PAUSE_SECONDS = (0.25, 0.5)
+"""The range of the pause after a registration has lost its connection to the agent."""
+
+
+@asynccontextmanager
+async def open_registration(registry: Registry, service: Service) -> AsyncIterator[int]:
+    """Register a service until the block ends; yield the index at which the catalog has it."""
+    owner = f"{time_ns():020}-{uuid4().hex[:8]}"
+    request = Register(service, keep=registry.is_remote, owner=owner)
+    refused = False
+    try:
+        async with background_task(registry.nursery, partial(_hold, registry, request)):
+            try:
+                index = await registry.ask(request)
+            except ValueError:
+                refused = True  # after any other error the agent may have it, and would keep it
+                raise
+            yield index
+    finally:
+        if not refused:
+            await _deregister(registry, service.id, owner)
+
+
+async def _hold(registry: Registry, request: Register) -> None:
+    """Show the agent that this process lives; register again after each lost connection."""
+    hold = Hold(request.service.id, request.owner)
+    with suppress(CatalogError, ValueError):
+        await registry.ask(hold)
+    while True:
+        await trio.sleep(registry.random.uniform(*HOLD_PAUSE_SECONDS))
+        async with background_task(registry.nursery, partial(_register_again, registry, request)):
+            with suppress(CatalogError, ValueError):
+                await registry.ask(hold)
+
+
+async def _register_again(registry: Registry, request: Register) -> None:
+    pause = pauses(*REGISTER_PAUSE_SECONDS, registry.random)
+    while True:
+        try:
+            await registry.ask(request)
+        except (CatalogError, ValueError) as error:
+            log.info("service %r is not registered yet: %s", request.service.id, error)
+            await trio.sleep(next(pause))
+        else:
+            return
+
+
+async def _deregister(registry: Registry, service_id: str, owner: str) -> None:
+    with (
+        trio.move_on_after(DEREGISTER_SECONDS, shield=True),
+        # Another client removed it, or the agent will remove it shortly. A token is denied only if
+        # the service is not this owner's.
+        suppress(NotRegistered, Unavailable, Indeterminate, PermissionDenied),
+    ):
+        await registry.ask(Deregister(service_id, owner=owner))
