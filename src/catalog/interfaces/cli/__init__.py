@@ -12,14 +12,14 @@ import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
 
-from catalog.interfaces.cli.exit_status import FAILED, Failure
+from catalog.interfaces.exit_status import FAILED, Failure
 from quorumkit.errors import first_error
 
 __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command; return its exit status (see `catalog.interfaces.cli.exit_status`)."""
+    """Run the command; return its exit status (see `catalog.interfaces.exit_status`)."""
     if find_spec("cyclopts") is None:
         sys.stderr.write("catalog: the command needs an extra: pip install 'quorumkit[cli]'\n")
         return FAILED

@@ -46,9 +46,9 @@ from catalog.features.acl.values import (
     Token,
 )
 from catalog.interfaces.cli.connection import LOCAL, Local
-from catalog.interfaces.cli.exit_status import Failure, sentence
 from catalog.interfaces.cli.output import Table
 from catalog.interfaces.cli.parameters import Input, Names, duration
+from catalog.interfaces.exit_status import Failure, sentence
 from catalog.unchecked import evolve_unchecked
 
 acl = App(

@@ -11,7 +11,7 @@ import trio
 from cyclopts import App, CycloptsError, Parameter
 
 from catalog.errors import CatalogError, NoLeader
-from catalog.interfaces.cli.exit_status import DONE, USAGE, Failure, sentence
+from catalog.interfaces.exit_status import DONE, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
 MODULES: Final = {

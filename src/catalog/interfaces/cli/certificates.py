@@ -7,8 +7,8 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from catalog.config.tls import role_name
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import say
+from catalog.interfaces.exit_status import Failure
 from quorumkit.durable_files import write_durably
 
 try:

@@ -21,9 +21,9 @@ from cyclopts import Parameter
 import catalog
 from catalog.cluster.requests import Info
 from catalog.config import DEFAULT_AGENT
-from catalog.interfaces.cli.exit_status import NO_AGENT, USAGE, Failure, sentence
 from catalog.interfaces.cli.output import Table, print_json, print_text
 from catalog.interfaces.cli.parameters import Address
+from catalog.interfaces.exit_status import NO_AGENT, USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
 AGENT_VARIABLE: Final = "CATALOG_AGENT"

@@ -26,7 +26,7 @@ from catalog.features.queries.table import SetQuery
 from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import NodeView
-from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
+from catalog.interfaces.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.http.acl_json import identities_of, links_of, seconds_of
 from catalog.interfaces.http.bodies import Fields
 from catalog.interfaces.http.errors import HttpError

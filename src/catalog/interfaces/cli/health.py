@@ -12,9 +12,9 @@ from catalog.cluster.operator import Health, HealthReport, ServerHealth
 from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import Table, yes_or_no
 from catalog.interfaces.cli.parameters import Index, Seconds, Stale, consistency
+from catalog.interfaces.exit_status import USAGE, Failure, sentence
 from quorumkit.errors import first_error
 
 PAUSE_SECONDS = 0.5

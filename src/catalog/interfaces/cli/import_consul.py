@@ -19,8 +19,8 @@ import catalog
 from catalog.cluster.requests import Info
 from catalog.errors import AccessDisabled
 from catalog.interfaces.cli.connection import LOCAL, Local
-from catalog.interfaces.cli.exit_status import DONE, FAILED, Failure, sentence
 from catalog.interfaces.cli.output import Table
+from catalog.interfaces.exit_status import DONE, FAILED, Failure, sentence
 from quorumkit.errors import first_error
 
 if TYPE_CHECKING:

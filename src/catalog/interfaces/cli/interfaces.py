@@ -6,7 +6,6 @@ import logging
 from collections.abc import Iterator
 from functools import partial
 from importlib import import_module
-from importlib.util import find_spec
 
 import trio
 
@@ -15,14 +14,12 @@ from catalog.config.access import AccessConfig
 from catalog.config.open_ports import if_reachable
 from catalog.errors import StartError
 from catalog.interfaces.cli.config_file import Settings
-from catalog.interfaces.cli.exit_status import NO_START, Failure, sentence
+from catalog.interfaces.exit_status import NO_START, Failure, sentence
+from catalog.interfaces.http import HTTP_MODULES
 from quorumkit.addresses import format_address
 from quorumkit.certificates import Certificates
 
 log = logging.getLogger("catalog")
-
-HTTP_MODULES = ("httptools", "msgspec")
-"""The modules of the extra `http`."""
 
 
 def import_interfaces(settings: Settings) -> None:
@@ -74,11 +71,6 @@ async def start_interfaces(agent: catalog.Agent, settings: Settings, nursery: tr
             await _start_http(agent, binds, settings, dns, nursery)
     except StartError as error:
         raise Failure(sentence(error), NO_START) from None
-
-
-def has_http() -> bool:
-    """Return whether the extra for the HTTP interface is installed."""
-    return all(map(find_spec, HTTP_MODULES))
 
 
 async def _start_http(

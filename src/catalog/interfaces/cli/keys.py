@@ -17,9 +17,9 @@ from catalog.features.kv.queries import Keys
 from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import Table, print_json
 from catalog.interfaces.cli.parameters import Index, Input, Stale, at_most_one, consistency
+from catalog.interfaces.exit_status import USAGE, Failure
 
 IMPORT_KEYS_MAX = 64
 """Keys that are imported in one transaction."""

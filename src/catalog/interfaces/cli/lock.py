@@ -22,7 +22,8 @@ import trio
 
 import catalog
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import (
+from catalog.interfaces.cli.parameters import Count, Delay, Seconds
+from catalog.interfaces.exit_status import (
     LOST,
     NO_PROGRAM,
     NOT_STARTABLE,
@@ -30,7 +31,6 @@ from catalog.interfaces.cli.exit_status import (
     USAGE,
     Failure,
 )
-from catalog.interfaces.cli.parameters import Count, Delay, Seconds
 from quorumkit.errors import first_error
 from quorumkit.system import RELOAD_SIGNALS, end_process_group
 

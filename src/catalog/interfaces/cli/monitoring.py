@@ -14,9 +14,9 @@ import catalog
 from catalog.features.history.requests import History, InstancesAt, Overview
 from catalog.features.history.values import HistoryKind
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import Table, say, say_coloured, table
 from catalog.interfaces.cli.parameters import Count, Stale, consistency
+from catalog.interfaces.exit_status import Failure
 from catalog.interfaces.monitoring import load_overview, parse_time, to_json
 from catalog.limits import CONTROL
 

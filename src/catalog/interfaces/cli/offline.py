@@ -11,9 +11,9 @@ from cyclopts import App
 
 from catalog.config.tls import ROLE_NAME
 from catalog.interfaces.cli.app import build_app, version_line
-from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import say
 from catalog.interfaces.cli.parameters import Count, Names, Seconds, at_most_one
+from catalog.interfaces.exit_status import USAGE, Failure
 
 AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
 

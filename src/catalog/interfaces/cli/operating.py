@@ -17,10 +17,10 @@ from catalog.cluster.requests import ChangeKeyring, KeyAction
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.features.events.requests import Events, FireEvent
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.health import health
 from catalog.interfaces.cli.output import Table, say, yes_or_no
 from catalog.interfaces.cli.parameters import Input, Stale, consistency
+from catalog.interfaces.exit_status import USAGE, Failure, sentence
 from catalog.snapshots import restore, save, unpack
 from quorumkit.durable_files import write_durably
 

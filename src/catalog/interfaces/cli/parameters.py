@@ -11,7 +11,7 @@ from cyclopts import Parameter, Token
 
 import catalog
 from catalog.config import UNIX
-from catalog.interfaces.cli.exit_status import USAGE, Failure
+from catalog.interfaces.exit_status import USAGE, Failure
 from quorumkit.addresses import is_srv_name, parse_address
 
 

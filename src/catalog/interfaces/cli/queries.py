@@ -11,9 +11,9 @@ from catalog.features.services.checks import Status
 from catalog.features.services.values import CheckState, Instance
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import Table, yes_or_no
 from catalog.interfaces.cli.parameters import Stale, consistency
+from catalog.interfaces.exit_status import Failure
 from catalog.wan.requests import Datacenters
 
 INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")

@@ -12,9 +12,9 @@ from catalog.features.local.requests import LocalChecks
 from catalog.features.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
 from catalog.features.services.values import Service
 from catalog.interfaces.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
-from catalog.interfaces.cli.exit_status import USAGE, Failure, sentence
 from catalog.interfaces.cli.output import Table
 from catalog.interfaces.cli.parameters import Address, Index, Names, Pairs, Seconds, at_most_one
+from catalog.interfaces.exit_status import USAGE, Failure, sentence
 
 services = App(name="services", help="List the services; register and remove those of the agent.")
 

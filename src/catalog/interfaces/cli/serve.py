@@ -17,15 +17,7 @@ import catalog
 from catalog.config import DEFAULT_AGENT, JOIN_SECONDS
 from catalog.interfaces.cli.app import version_line
 from catalog.interfaces.cli.config_file import Settings, load_settings
-from catalog.interfaces.cli.exit_status import (
-    DONE,
-    FAILED,
-    NO_START,
-    USAGE,
-    Failure,
-    sentence,
-)
-from catalog.interfaces.cli.interfaces import has_http, import_interfaces, start_interfaces
+from catalog.interfaces.cli.interfaces import import_interfaces, start_interfaces
 from catalog.interfaces.cli.logs import start_logging
 from catalog.interfaces.cli.memory import keep_trimming, tune_collector
 from catalog.interfaces.cli.parameters import (
@@ -38,6 +30,15 @@ from catalog.interfaces.cli.parameters import (
 )
 from catalog.interfaces.cli.reload import Configured
 from catalog.interfaces.dns.settings import DnsSettings
+from catalog.interfaces.exit_status import (
+    DONE,
+    FAILED,
+    NO_START,
+    USAGE,
+    Failure,
+    sentence,
+)
+from catalog.interfaces.http import has_http
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error

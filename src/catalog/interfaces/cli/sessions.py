@@ -9,9 +9,9 @@ from catalog.features.sessions.table import GetSession, RenewSession
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.output import Table
 from catalog.interfaces.cli.parameters import Delay, Seconds, Stale, consistency
+from catalog.interfaces.exit_status import Failure
 
 HEADER = ("id", "node", "name", "ttl", "behaviour", "lock delay", "index")
 

@@ -19,10 +19,10 @@ from catalog.features.services.queries import Checks, Nodes, Services
 from catalog.features.services.values import View
 from catalog.interfaces.cli import plain
 from catalog.interfaces.cli.connection import ANYWHERE, Anywhere
-from catalog.interfaces.cli.exit_status import USAGE, Failure
 from catalog.interfaces.cli.output import Table, print_json, print_text
 from catalog.interfaces.cli.parameters import Count
 from catalog.interfaces.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
+from catalog.interfaces.exit_status import USAGE, Failure
 
 Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
 UNNAMED = ("services", "nodes", "checks")

@@ -10,11 +10,11 @@ from attrs import define, field
 
 import catalog
 from catalog.cluster.requests import AgentInfo, Info
-from catalog.interfaces.cli.exit_status import NO_START
-from catalog.interfaces.cli.interfaces import has_http
 from catalog.interfaces.demo.processes import Child, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, ServerState
 from catalog.interfaces.demo.site import HOST, Site, free_port
+from catalog.interfaces.exit_status import NO_START
+from catalog.interfaces.http import has_http
 from quorumkit.errors import first_error
 
 LOOK_SECONDS = 0.2

@@ -18,7 +18,6 @@ import trio
 from attrs import frozen
 
 import catalog
-from catalog.interfaces.cli.exit_status import DONE, FAILED, Failure, sentence
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.display import Lines, choose, showing
 from catalog.interfaces.demo.partition_story import PartitionStory
@@ -26,6 +25,7 @@ from catalog.interfaces.demo.processes import SIGNALS, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, Summary
 from catalog.interfaces.demo.story import Story
 from catalog.interfaces.demo.wan_story import WanStory
+from catalog.interfaces.exit_status import DONE, FAILED, Failure, sentence
 from quorumkit.errors import first_error
 
 REST_SECONDS = 360.0

@@ -11,13 +11,13 @@ import trio
 from attrs import define, field
 
 from catalog import Consistency
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.cluster import AgentProcess, Cluster
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.load import Ledger, Writer, start_writers, stop_writers
 from catalog.interfaces.demo.processes import Child
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
+from catalog.interfaces.exit_status import Failure
 
 START_SECONDS = 120.0
 """The time limit for startup. Python starts slowly on a busy machine."""

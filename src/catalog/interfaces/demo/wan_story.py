@@ -13,7 +13,6 @@ import trio
 from attrs import define, field
 
 import catalog
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.demo.consumer_monitor import ConsumerMonitor
 from catalog.interfaces.demo.datacenter import Datacenter, start_datacenters
 from catalog.interfaces.demo.load import start_writers, stop_writers
@@ -21,6 +20,7 @@ from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
 from catalog.interfaces.demo.verify import count_lost
+from catalog.interfaces.exit_status import Failure
 
 START_SECONDS = 120.0
 """The time limit for startup. Python starts slowly on a busy machine."""

@@ -19,8 +19,8 @@ from catalog.features.acl.requests import ResolveToken, Tokens
 from catalog.interfaces.cli import main
 from catalog.interfaces.cli.connection import Local
 from catalog.interfaces.cli.consul import ITEMS_MAX, Consul, open_consul
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.import_consul import Copy
+from catalog.interfaces.exit_status import Failure
 from catalog.interfaces.http.server import serve_http
 from catalog.interfaces.http.settings import HttpSettings
 from catalog.testing import open_cluster

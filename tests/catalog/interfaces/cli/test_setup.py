@@ -14,9 +14,9 @@ from catalog import AgentConfig, ConfigError
 from catalog.cluster.operator import HealthReport, ServerHealth
 from catalog.interfaces.cli import connection, main
 from catalog.interfaces.cli.config_file import parse_settings
-from catalog.interfaces.cli.exit_status import Failure
 from catalog.interfaces.cli.health import problem_of
 from catalog.interfaces.cli.logs import JsonLines
+from catalog.interfaces.exit_status import Failure
 from tests.catalog.interfaces.cli.parsing import parse
 
 
