@@ -226,3 +226,12 @@ class CorruptJournal(StorageError):
 
 class WrongDirectory(StorageError):
     """The data directory belongs to another server or cluster; it was not touched."""
+
+
+def describe_loss(names: tuple[str, ...]) -> str:
+    """Return the diagnosis and the remedy for a majority that has lost its data."""
+    return (
+        f"a majority has lost its data: the data directories of {', '.join(names)} are new, so no "
+        f"leader can be elected. Start them with their old directories, or stop all servers and "
+        f"run `python -m quorum.recover` on the survivor with the newest log"
+    )

@@ -21,7 +21,7 @@ from attrs import frozen
 
 from quorum.core.messages import Index, NodeId, Term
 from quorum.core.raft import Statistics
-from quorum.core.readiness import describe_loss
+from quorum.errors import describe_loss
 
 __all__ = ["Readiness", "check"]
 

@@ -27,9 +27,9 @@ from enum import Enum
 
 from attrs import define, evolve, field, frozen
 
+import quorum
 from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
-from quorum.core.messages import Members
 
 
 class GossipStatus(Enum):
@@ -110,13 +110,13 @@ class HealthTracker:
 
 
 def decide(
-    members: Members,
+    members: quorum.Members,
     states: Mapping[str, ServerState],
     config: AutopilotConfig,
     *,
     leader: str,
     size: int,
-) -> tuple[Members, str] | None:
+) -> tuple[quorum.Members, str] | None:
     """Return the next configuration and the reason for it; `None`: no change is needed.
 
     Args:
@@ -138,7 +138,7 @@ def decide(
     )
 
 
-def without(members: Members, name: str) -> Members:
+def without(members: quorum.Members, name: str) -> quorum.Members:
     """Return the configuration without a server."""
     return evolve(
         members,
@@ -148,8 +148,8 @@ def without(members: Members, name: str) -> Members:
 
 
 def _remove_departed(
-    members: Members, states: Mapping[str, ServerState], leader: str
-) -> tuple[Members, str] | None:
+    members: quorum.Members, states: Mapping[str, ServerState], leader: str
+) -> tuple[quorum.Members, str] | None:
     for name in members.everyone:
         if states[name].status is GossipStatus.LEFT and name != leader:
             rest = without(members, name)
@@ -159,8 +159,8 @@ def _remove_departed(
 
 
 def _remove_learners(
-    members: Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[Members, str] | None:
+    members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.Members, str] | None:
     for name in members.learners:
         if (
             config.remove_lost
@@ -172,8 +172,8 @@ def _remove_learners(
 
 
 def _promote(
-    members: Members, states: Mapping[str, ServerState], config: AutopilotConfig
-) -> tuple[Members, str] | None:
+    members: quorum.Members, states: Mapping[str, ServerState], config: AutopilotConfig
+) -> tuple[quorum.Members, str] | None:
     if len(members.voters) >= SERVERS_MAX:
         return None
     for name in members.learners:
@@ -185,12 +185,12 @@ def _promote(
 
 
 def _remove_lost(
-    members: Members,
+    members: quorum.Members,
     states: Mapping[str, ServerState],
     config: AutopilotConfig,
     leader: str,
     size: int,
-) -> tuple[Members, str] | None:
+) -> tuple[quorum.Members, str] | None:
     if not config.remove_lost or not _is_safe(members.voters, states):
         return None  # a change needs a majority of the present voters, too
     for name in members.voters:
@@ -204,7 +204,9 @@ def _remove_lost(
     return None
 
 
-def _add_learner(members: Members, states: Mapping[str, ServerState]) -> tuple[Members, str] | None:
+def _add_learner(
+    members: quorum.Members, states: Mapping[str, ServerState]
+) -> tuple[quorum.Members, str] | None:
     for name in sorted(states):
         if states[name].eligible and name not in members.everyone:
             joined = evolve(members, learners=[*members.learners, name])

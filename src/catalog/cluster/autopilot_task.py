@@ -44,8 +44,7 @@ from catalog.config import SERVERS_MAX
 from catalog.config.autopilot import AutopilotConfig
 from catalog.errors import CatalogError, Unavailable
 from catalog.rpc.request import Consistency, answers
-from quorum import Members
-from quorum.core.readiness import describe_loss
+from quorum.errors import describe_loss
 from quorumkit.addresses import format_address
 
 log = logging.getLogger("catalog")
@@ -155,7 +154,9 @@ class Autopilot:
                 await self._change(without(members, name))
             members = self._members
             log.info("%s admits %s as a learner", self._server.id, name)
-            await self._change(Members(voters=members.voters, learners=(*members.learners, name)))
+            await self._change(
+                quorum.Members(voters=members.voters, learners=(*members.learners, name))
+            )
         return Admission(digest, self._bootstrap.size)
 
     @answers(RemovePeer)
@@ -422,10 +423,10 @@ class Autopilot:
     # Changing the configuration.
 
     @property
-    def _members(self) -> Members:
+    def _members(self) -> quorum.Members:
         return self._server.statistics().members
 
-    async def _change(self, members: Members) -> int:
+    async def _change(self, members: quorum.Members) -> int:
         """Change the configuration; return the index of the new one."""
         expected = self._server.statistics().members_index
         try:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import cycle
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 from attrs import Factory, define, evolve
@@ -25,8 +25,10 @@ from catalog.config.agent import AgentConfig
 from catalog.errors import AgentFailed, CatalogError, StartError
 from catalog.rpc.connections import Connections
 from catalog.rpc.network import Network
-from quorum.net.link import Link
 from quorumkit.addresses import format_address
+
+if TYPE_CHECKING:
+    from quorum.net.link import Link
 
 log = logging.getLogger("catalog")
 

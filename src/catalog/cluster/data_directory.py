@@ -25,12 +25,11 @@ from pathlib import Path
 import trio
 from attrs import define
 
+import quorum
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.config.agent import AgentConfig
 from catalog.config.saved_files import SavedFile
 from catalog.errors import StartError
-from quorum import Members, MemoryStorage, Storage
-from quorum.storage.journal_storage import JournalStorage
 from quorumkit.system import lock_file
 
 RECORD = "bootstrap.json"
@@ -50,14 +49,14 @@ class DataDirectory:
             await trio.to_thread.run_sync(_file(self.directory).save, state)
         self.state = state
 
-    def open_storage(self) -> Storage:
+    def open_storage(self) -> quorum.Storage:
         """Open the storage of Raft; only after the bootstrap."""
         state = self.state
         # A server that was admitted starts with an empty log, and receives the members with it.
-        members = Members(voters=[voter.name for voter in state.voters])
+        members = quorum.Members(voters=[voter.name for voter in state.voters])
         if self.directory is None:
-            return MemoryStorage(members=members)
-        return JournalStorage(
+            return quorum.MemoryStorage(members=members)
+        return quorum.JournalStorage(
             self.directory / "raft",
             node=state.me.name,
             cluster=state.cluster_id,

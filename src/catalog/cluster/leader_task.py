@@ -6,12 +6,15 @@ import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
 from catalog.errors import CatalogError
-from quorum import Announce, NotLeader, QuorumError, Server, Stopped
+from quorum import NotLeader, QuorumError, Stopped
+
+if TYPE_CHECKING:
+    from quorum import Announce, Server
 
 log = logging.getLogger("catalog")
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any
+from importlib import import_module
+from typing import Any, Final
 
 import trio
 from attrs import define
@@ -12,7 +13,6 @@ from attrs import define
 import quorum
 import rumor
 from catalog.cluster.bootstrap_task import CALL_SECONDS
-from catalog.cluster.raft_tls import ServersOnly
 from catalog.cluster.wan_names import certified, wan_name
 from catalog.config.addresses import parse_address
 from catalog.config.agent import AgentConfig
@@ -24,11 +24,14 @@ from catalog.rpc.frames import MAGIC, Hello
 from catalog.rpc.listener import SharedListener, open_listener
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch, Serving
-from quorum.net.client_port import PREFIX as CLIENT_PREFIX
-from quorum.net.tcp import MAGIC as QUORUM_MAGIC
+from quorum.net.framing import MAGIC as QUORUM_MAGIC
+from quorum.net.framing import PREFIX as CLIENT_PREFIX
 from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
 from rumor.wire.codec import MAGIC as RUMOR_MAGIC
+
+RAFT_MODULES: Final = ("quorum.trio.server", "quorum.net.tcp", "quorum.storage.journal_storage")
+"""Only servers import these. They do so before gossip starts, because importing blocks."""
 
 
 @define(eq=False, kw_only=True)
@@ -88,6 +91,8 @@ class SocketNetwork:
 
     def open_links(self, cluster_id: str) -> quorum.TcpLinks:
         """See `Network.open_links`."""
+        from catalog.cluster.raft_tls import ServersOnly  # noqa: PLC0415 - only servers load Raft
+
         config, trust, listener = self.config, self.trust, self.listener.protocol(QUORUM_MAGIC)
         listener.ready.set()
         tls = None
@@ -115,6 +120,8 @@ async def open_network(
     config: AgentConfig, trust: Trust | None, wan: str | None = None
 ) -> AsyncIterator[SocketNetwork]:
     """Open the port for this data centre and for users, or the one at `wan` for other servers."""
+    for module in RAFT_MODULES if config.server else ():
+        import_module(module)
     name = wan_name(config.name, config.datacenter) if wan else config.name
     cluster = config.pool_wan if wan else config.cluster
     raft = () if wan else (QUORUM_MAGIC,)

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import rumor
 from catalog.rpc.connections import Connections
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch
-from quorum.net.link import Link
+
+if TYPE_CHECKING:
+    from quorum.net.link import Link
 
 
 class Network(Protocol):

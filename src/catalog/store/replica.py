@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 
 import trio
 
@@ -25,7 +25,10 @@ from catalog.store.store import Found, Store
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
 from catalog.turns import take_turn
-from quorum import NotLeader, ProposalError, QuorumError, Server, StateDiffers
+from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
+
+if TYPE_CHECKING:
+    from quorum import Server
 
 log = logging.getLogger("catalog")
 

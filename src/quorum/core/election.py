@@ -17,6 +17,7 @@ from quorum.core.majority import lost, won
 from quorum.core.messages import NodeId, RequestVote, ServerId, TimeoutNow, VoteReply
 from quorum.core.roles import become_follower, become_leader, quorum_contact
 from quorum.core.state import State
+from quorum.errors import describe_loss
 
 
 def election_timeout(state: State) -> None:
@@ -25,7 +26,7 @@ def election_timeout(state: State) -> None:
         state.election_deadline = state.now + state.config.heartbeat  # look again soon
         return
     if lost_data := readiness.lost_majority(state):
-        state.warn("majority_lost", f"finds that {readiness.describe_loss(lost_data)}")
+        state.warn("majority_lost", f"finds that {describe_loss(lost_data)}")
     may_lead = membership.may_lead(state)
     if state.stalled or not (may_lead or state.log.members.is_voter(state.id)):
         # This server cannot lead, so it only forgets its leader. Otherwise a removed server and its

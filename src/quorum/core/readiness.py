@@ -96,12 +96,3 @@ def lost_majority(state: State) -> tuple[NodeId, ...]:
         if members.is_voter(name) and not members.may_vote(name, disk) and name not in silent
     )
     return names if lost(members, dict.fromkeys(names, False)) else ()
-
-
-def describe_loss(names: tuple[NodeId, ...]) -> str:
-    """Return the diagnosis and the remedy for the result of `lost_majority`."""
-    return (
-        f"a majority has lost its data: the data directories of {', '.join(names)} are new, so no "
-        f"leader can be elected. Start them with their old directories, or stop all servers and "
-        f"run `python -m quorum.recover` on the survivor with the newest log"
-    )

@@ -21,19 +21,16 @@ from quorum.log import log_event
 from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
-    MAGIC,
     SILENT_CHECKS_MAX,
     Connection,
     Stream,
     read_magic,
     tune,
 )
-from quorum.net.framing import FrameReader
+from quorum.net.framing import MAGIC, PREFIX, FrameReader
 from quorum.net.tls import Tls
 from quorumkit.certificates import certificate_names
 from quorumkit.nursery import background_tasks
-
-PREFIX = b"C"
 
 CLIENTS_MAX = 512
 """Connections of clients to one server; more are closed at once."""

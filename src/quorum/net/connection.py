@@ -30,12 +30,9 @@ from typing import NoReturn, TypeAlias
 import trio
 
 from quorum.errors import ProtocolError
-from quorum.net.framing import FrameReader, frame
+from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, decode_hello, encode_hello
 from quorumkit.system import direct_socket
-
-MAGIC = b"QRM1"
-"""The first bytes of every connection, so that one port can serve several protocols."""
 
 TLS_HANDSHAKE = b"\x16\x03"
 """The first bytes of TLS (RFC 8446, 5.1). No Hello frame is long enough to begin with them."""

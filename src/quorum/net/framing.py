@@ -13,6 +13,11 @@ import zlib
 
 from quorum.errors import ProtocolError
 
+MAGIC = b"QRM1"
+"""The first bytes of every connection, so that one port can serve several protocols."""
+PREFIX = b"C"
+"""A client sends this before `MAGIC`; see `quorum.net.client_port`."""
+
 FRAME_BYTES_MAX = 80 << 20
 """The largest frame body in bytes. No setting lowers it: a server must accept every entry that
 another server has accepted, whatever its own limits for commands are."""

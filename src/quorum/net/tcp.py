@@ -29,14 +29,13 @@ from quorum.net.client_port import ClientPort
 from quorum.net.connection import (
     CHECK_SECONDS,
     HANDSHAKE_TIMEOUT,
-    MAGIC,
     SILENT_CHECKS_MAX,
     Connection,
     Stream,
     greet,
     welcome,
 )
-from quorum.net.framing import FRAME_BYTES_MAX, FrameReader
+from quorum.net.framing import FRAME_BYTES_MAX, MAGIC, FrameReader
 from quorum.net.identities import OwnIdentity, Sender
 from quorum.net.link import Receiver
 from quorum.net.peer import Peer, frames_by_peer

@@ -23,7 +23,8 @@ from attrs import field, frozen
 
 from quorum.errors import ConfigError, ProtocolError
 from quorum.log import log_event
-from quorum.net.connection import MAGIC, TLS_HANDSHAKE, SecureStream, read_magic, tune
+from quorum.net.connection import TLS_HANDSHAKE, SecureStream, read_magic, tune
+from quorum.net.framing import MAGIC
 from quorumkit.certificates import Certificates, certificate_names, shake_hands
 
 

@@ -36,8 +36,8 @@ from quorum.core.messages import (
 from quorum.net import connection, peer
 from quorum.net import snapshot_transfer as transfer
 from quorum.net import tcp as links
-from quorum.net.connection import MAGIC, Connection, greet, welcome
-from quorum.net.framing import FrameReader, frame
+from quorum.net.connection import Connection, greet, welcome
+from quorum.net.framing import MAGIC, FrameReader, frame
 from quorum.net.wire import Hello, Purpose, SnapshotChunk, encode, encode_chunk, encode_hello
 from quorum.storage.memory_storage import MemoryIncoming, MemorySnapshot
 from quorumkit.addresses import format_address

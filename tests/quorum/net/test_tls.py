@@ -19,8 +19,8 @@ from quorum.core.effects import Send
 from quorum.core.messages import InstallSnapshot, SnapshotMark, TimeoutNow
 from quorum.net import connection
 from quorum.net import tcp as links
-from quorum.net.connection import MAGIC, greet
-from quorum.net.framing import frame
+from quorum.net.connection import greet
+from quorum.net.framing import MAGIC, frame
 from quorum.net.wire import Hello, encode_hello
 from quorum.storage.memory_storage import MemorySnapshot
 from tests.quorum.net.helpers import call, open_links, wait_until

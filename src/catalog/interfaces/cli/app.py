@@ -52,6 +52,10 @@ def run(words: Sequence[str]) -> int:
         from catalog.interfaces.cli.lock import with_delimiter  # noqa: PLC0415 - as in MODULES
 
         words = with_delimiter(words)
+    elif words[:1] == ["agent"]:
+        from catalog.interfaces.cli.memory import tune_collector  # noqa: PLC0415 - as in MODULES
+
+        tune_collector()  # collections would take a fifteenth of the time of the agent's imports
     app = build_app(*words[:1])
     names, apps, rest = app.parse_commands(list(words))
     where = f"{' '.join(names)}: " if names else ""

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 from attrs import evolve
 from dns.rcode import Rcode
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from catalog import STANDARD, Service, Status, TtlCheck
@@ -28,10 +28,12 @@ from catalog.interfaces.dns.datagrams import Query
 from catalog.interfaces.dns.records import encode
 from catalog.interfaces.dns.server import DATAGRAMS_MAX, DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
+from catalog.snapshots import restore, save
 from catalog.testing import open_cluster
 
 READER = Token("22222222-2222-2222-2222-222222222222", "dns", identities=[Identity("service", "x")])
 ADDRESSES = ("", "10.0.0.1", "10.0.0.2", "::1", "db.node.consul")
+SAVE, RESTORE = "save", "restore"
 QUESTIONS = [
     (name, kind)
     for name in ("web.service.consul", "blue.WEB.service.consul", "db.node.consul")
@@ -54,6 +56,11 @@ async def content(server: DnsServer, query: bytes, client: str = ""):
     found = dns.message.from_wire(await server.respond(query, client=client) or b"")
     records = sorted("\n".join(map(str, found.answer + found.additional)).splitlines())
     return found.rcode(), found.id, found.flags, found.question, records, len(found.authority)
+
+
+async def snapshot_of(registry) -> bytes:
+    """Return a whole snapshot."""
+    return b"".join([part async for part in save(registry)])
 
 
 @pytest.fixture
@@ -92,14 +99,16 @@ changes = st.one_of(
     st.builds(DeregisterService, st.just("db"), st.sampled_from("ab")),
     st.builds(RegisterNode, st.sampled_from([Node("db", "10.1.0.1"), Node("db", "10.1.0.2")])),
     st.sampled_from([ChangeAccess(SetToken(READER)), ChangeAccess(DeleteToken(READER.accessor))]),
+    st.sampled_from([SAVE, RESTORE]),
 )
 
 
 @pytest.mark.long
 @settings(max_examples=8, deadline=None)
+@example([SAVE, RegisterService("db", Service("web", "a", port=2)), RESTORE])
 @given(st.lists(changes, min_size=8, max_size=12))
 def test_cached_responses_equal_those_of_a_new_server(steps):
-    """This holds after any changes of instances, nodes and the token."""
+    """This holds after any changes of instances, nodes and the token, and after restores."""
     acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
 
     async def compare() -> None:
@@ -111,9 +120,14 @@ def test_cached_responses_equal_those_of_a_new_server(steps):
             root, reader = node.with_token("root"), node.with_token(READER.secret)
             await root.ask(ChangeAccess(SetToken(READER)))
             await root.do(RegisterNode(Node("db", "10.1.0.1")))
-            cached = server_of(reader)
+            cached, saved = server_of(reader), await snapshot_of(root)
             for number, step in enumerate([RegisterService("db", Service("web", "a")), *steps]):
-                await (root.ask(step) if isinstance(step, ChangeAccess) else root.do(step))
+                if step == SAVE:
+                    saved = await snapshot_of(root)
+                elif step == RESTORE:
+                    await restore(root, saved)
+                else:
+                    await (root.ask(step) if isinstance(step, ChangeAccess) else root.do(step))
                 for name, kind in QUESTIONS:
                     query = wire(name, kind, number)
                     assert await content(server_of(reader), query) == await content(cached, query)
