@@ -18,7 +18,7 @@ from attrs import define, field
 from catalog.errors import Busy
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.query import WAIT_SECONDS_MAX, Query, Reply
-from catalog.turns import take_turn
+from catalog.turns import current_turns, take_turn
 from catalog.unchecked import evolve_unchecked
 
 FIRST_READS_MAX: Final = 64
@@ -32,7 +32,8 @@ class Group:
     readers: int = 0
     scope: trio.CancelScope | None = None
     """Cancels the shared wait; `None`: it has not started."""
-    done: trio.Event = field(factory=trio.Event)
+    waiting: trio.lowlevel.ParkingLot = field(factory=trio.lowlevel.ParkingLot)
+    is_closed: bool = False
     reply: Reply[Any] | None = None
     first_reads: trio.Semaphore = field(factory=lambda: trio.Semaphore(FIRST_READS_MAX))
 
@@ -66,13 +67,14 @@ class SharedReads:
 
     async def _join(self, group: Group, query: Query[Any], shared: Query[Any]) -> Reply[Any]:
         deadline = trio.current_time() + query.wait
-        if await self._is_current(group, query, deadline) and not group.done.is_set():
+        if await self._is_current(group, query, deadline) and not group.is_closed:
             if group.scope is None:
                 group.scope = trio.CancelScope()
                 self._nursery.start_soon(self._wait, group, group.scope, shared)
-            with trio.move_on_at(deadline):
-                await group.done.wait()
-            await take_turn()
+            with trio.move_on_at(deadline) as timeout:
+                await group.waiting.park()
+            if timeout.cancelled_caught:
+                await take_turn()
             if group.reply is not None:
                 return group.reply
         rest = max(deadline - trio.current_time(), INTERVAL_SECONDS_MIN)
@@ -95,9 +97,10 @@ class SharedReads:
             self._close(group, shared)
 
     def _close(self, group: Group, shared: Query[Any]) -> None:
-        if group.done.is_set():
+        if group.is_closed:
             return
-        group.done.set()
+        group.is_closed = True
+        current_turns().let_in(group.waiting)
         if group.scope is not None:
             group.scope.cancel()
         with suppress(TypeError):  # see `read`

@@ -29,9 +29,15 @@ class Turns:
         else:
             await self._waiting.park()
 
+    def let_in(self, tasks: trio.lowlevel.ParkingLot) -> None:
+        """Put waiting tasks at the end of the line, and give out the turns that are left."""
+        tasks.repark_all(self._waiting)
+        self._use(len(self._waiting.unpark(count=self._left)))
+
     def _use(self, count: int) -> None:
-        self._left -= count
-        if not self._left:
+        """Count turns. The next round is ordered early, so that a steady load rarely waits."""
+        before, self._left = self._left, self._left - count
+        if self._left <= TURNS_PER_ROUND // 2 < before:
             trio.lowlevel.current_trio_token().run_sync_soon(self._next_round)
 
     def _next_round(self) -> None:
@@ -42,14 +48,19 @@ class Turns:
 _TURNS: Final = trio.lowlevel.RunVar[Turns]("turns")
 
 
+def current_turns() -> Turns:
+    """Return the turns of this event loop."""
+    try:
+        return _TURNS.get()
+    except LookupError:
+        _TURNS.set(turns := Turns())
+        return turns
+
+
 async def take_turn() -> None:
     """Wait until the event loop has room for a step of work for a client: a millisecond or less.
 
     Call this after each wait that may end for many tasks at once. It returns at once while there is
     room, so it is not a trio checkpoint.
     """
-    try:
-        turns = _TURNS.get()
-    except LookupError:
-        _TURNS.set(turns := Turns())
-    await turns.take()
+    await current_turns().take()

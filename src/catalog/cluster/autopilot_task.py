@@ -297,7 +297,7 @@ class Autopilot:
         lost = self._lost_majority(self._members)
         return describe_loss(lost) if lost else ""
 
-    def _lost_majority(self, members: Members) -> tuple[str, ...]:
+    def _lost_majority(self, members: quorum.Members) -> tuple[str, ...]:
         """Return the voters that are back with empty disks, if the others are no majority."""
         digest = self._bootstrap.digest
         empty = tuple(
