@@ -23,6 +23,8 @@ from tests.clocks import holding, without_pauses
 SEED_VARIABLE = "QUORUMKIT_SEED"
 ROOT = Path(__file__).resolve().parent.parent
 
+gc.set_threshold(10_000)  # with the default of 700, collecting takes a twentieth of the time
+
 # A slow or busy machine must not make a test fail. The parent profile is explicit, because
 # hypothesis otherwise chooses one that ignores the seed when the variable CI is set.
 settings.register_profile(
@@ -94,7 +96,6 @@ def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
     gc.collect()
     gc.freeze()
-    gc.set_threshold(10_000)  # with the default of 700, collecting takes a twentieth of the time
 
 
 def pytest_report_header() -> str:
