@@ -246,7 +246,8 @@ async def return_with_old_disks(world: World, first: Host, others: list[Host]) -
     for host in others:
         members = host.replica and host.replica.server.statistics().members
         has_joined = members and set(members.everyone) != set(NAMES[:3])
-        require(not has_joined, "Old servers cannot join", f"{host.name} has the members {members}")
+        if host.entries_at_start > 1:  # a disk with only the bootstrap's entry counts as empty
+            require(not has_joined, "Old servers cannot join", f"{host.name} is in {members}")
         await host.stop()
     world.network.heal(links)
 
