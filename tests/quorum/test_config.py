@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 
 import pytest
@@ -12,7 +13,7 @@ from quorum import Config, ConfigError
 
 def test_help_describes_every_setting():
     """The help lists them in the order of their definition."""
-    described = re.findall(r"^        (\w+): ", Config.__doc__ or "", re.MULTILINE)
+    described = re.findall(r"^    (\w+): ", inspect.getdoc(Config) or "", re.MULTILINE)
     assert [field.name for field in fields(Config)] == described
 
 

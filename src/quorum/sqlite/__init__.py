@@ -53,10 +53,17 @@ class Database:
 
     def __deepcopy__(self, _: object) -> Self:
         """Return an object with a copy of the database in memory, as `Cluster.settle` does."""
-        copy = sqlite3.connect(":memory:", check_same_thread=False)
+        copy = _Copy(":memory:", check_same_thread=False)
         self.db.backup(copy)
         return bound(self, copy)
 
     def _state_machine(self, **limits: Any) -> Sessions:
         """See `quorum.machine.replicated_object.with_sessions`."""
         return DatabaseMachine(self, self.schema, **limits)
+
+
+class _Copy(sqlite3.Connection):
+    """A database in memory that nobody has to close. From 3.13 on, Python would warn about that."""
+
+    def __del__(self) -> None:
+        self.close()

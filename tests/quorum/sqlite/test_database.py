@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sqlite3
 from typing import Any
 
@@ -342,3 +343,5 @@ async def test_a_cluster_of_databases_runs_on_a_virtual_clock(autojump_clock):
         await cluster.start("n2")
         copies = await cluster.settle()
     assert [[[7]]] * 3 == [shop.select("SELECT price FROM items") for shop in copies]
+    del copies
+    gc.collect()  # a connection that was left open would warn now

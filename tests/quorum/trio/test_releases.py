@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import weakref
 from enum import Enum
 from random import Random
 from typing import Any
@@ -275,6 +276,7 @@ class Database(CommandMachine):
     def __init__(self) -> None:
         self.db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
         self.calls: list[str] = []
+        weakref.finalize(self, self.db.close)
 
     def command(self, entry):
         self.db.execute(entry.payload.decode())
