@@ -297,6 +297,8 @@ def _of_node(view: NodeView) -> Endpoint:
 
 def _of_instance(one: Instance) -> Endpoint:
     own = bool(one.service.address) and one.service.address != one.node.address
-    weights = one.service.weights
-    weight = weights.warning if one.status is Status.WARNING else weights.passing
+    weights, status = one.service.weights, one.status
+    weight = weights.warning if status is Status.WARNING else weights.passing
+    if status is Status.CRITICAL:  # a prepared query ignores the check; Consul does the same
+        weight = 0
     return Endpoint(one.node.name, one.address, one.service.port, weight, own_address=own)

@@ -78,8 +78,13 @@ class Zone:
         """Return the records of instances, in the same order: addresses, or SRV records."""
         if kind is not RdataType.SRV:
             return self.addresses(kind, ends, ttl=ttl)
-        found = []
+        heaviest: dict[tuple[str, str, int], Endpoint] = {}  # instances may share a port
         for end in ends:
+            place = end.node, end.address, end.port
+            if place not in heaviest or end.weight > heaviest[place].weight:
+                heaviest[place] = end
+        found = []
+        for end in heaviest.values():
             target = self.target(end)
             addresses = tuple(self._addresses(target, end.address, RdataType.ANY, ttl))
             data = SRV.pack(PRIORITY, end.weight, end.port) + target

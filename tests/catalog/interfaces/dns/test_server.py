@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from ipaddress import ip_address
+from uuid import uuid4
 
 import dns.asyncquery
 import dns.flags
@@ -117,6 +118,18 @@ async def test_critical_and_terminating_instances_are_left_out(agent, serve):
     assert ["10.0.0.1", "10.0.0.2"] == found
     strict = await serve(only_passing=True)
     assert ["10.0.0.1"] == texts(await ask(strict, "web.service.consul", "A"))
+
+
+async def test_srv_has_one_record_for_a_port_and_no_weight_for_a_critical_instance(agent, serve):
+    """So does Consul 1.7.3, but it chooses among the weights of one port at random."""
+    for weight in (1, 5, 3):
+        await agent.register(Service("web", f"w{weight}", port=90, weights=Weights(weight, 1)))
+    await agent.register(instance(1, Status.CRITICAL))
+    ignoring = QueryService("web", ignore_check_ids=("service:web1",))
+    await agent.ask(Write(SetQuery(PreparedQuery(str(uuid4()), ignoring, name="all"))))
+
+    reply = await ask(await serve(), "all.query.consul", "SRV")
+    assert ["1 0 80 0a000001.addr.dc1.consul.", "1 5 90 n1.node.dc1.consul."] == texts(reply)
 
 
 async def test_srv_has_weights_and_addresses(agent, serve):
