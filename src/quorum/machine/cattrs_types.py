@@ -22,7 +22,7 @@ from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
 from quorum.machine.custom_types import CUSTOM_TYPES
 from quorum.machine.object_graph import field_names
 from quorum.machine.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
-from quorum.machine.records import field_hints
+from quorum.machine.records import as_key, field_hints
 from quorum.machine.simple_types import Hooks, number
 from quorum.machine.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
@@ -91,6 +91,22 @@ class _Converter(Cbor2Converter):
 
 def _sorted(items: Iterable[Any]) -> list[Any]:
     return sorted(items, key=cbor2.dumps)
+
+
+def _has_unhashable_keys(kind: Any) -> bool:
+    """Return whether this is a dict whose keys are converted to dicts or lists, or contain some."""
+
+    def is_unhashable(key: Any) -> bool:
+        origin = get_origin(key) or key
+        is_record = isinstance(origin, type) and field_names(origin) is not None
+        return is_record or origin is frozenset or any(map(is_unhashable, get_args(key)))
+
+    return get_origin(kind) is dict and any(map(is_unhashable, get_args(kind)[:1]))
+
+
+def _plain_dict(kind: Any) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
+    (key, item), plain = get_args(kind), _CONVERTER.unstructure
+    return lambda value: {as_key(plain(k, key)): plain(v, item) for k, v in value.items()}
 
 
 def _plain_datetime(moment: datetime) -> float | str:
@@ -164,6 +180,7 @@ def _converter() -> Cbor2Converter:
     configure_converter(converter)
     converter.register_structure_hook_func(_is_variable, lambda value, _: value)
     converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
+    converter.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
     converter.register_unstructure_hook(datetime, _plain_datetime)
     converter.register_structure_hook(datetime, _typed_datetime)
     converter.register_structure_hook(int, number)

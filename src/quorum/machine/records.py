@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, get_type_hints, is_typeddict
 
 import attrs
+import cbor2
 
 from quorum.machine.pydantic_models import is_model, model_defaults, model_types
 
@@ -49,6 +50,13 @@ def _dataclass_default(field: Any) -> Callable[[], Any] | None:
         return None if field.init else _no_default
     factory: Callable[[], Any] = field.default_factory
     return factory
+
+
+def as_key(plain: Any) -> Any:
+    """Return a converted value as CBOR decodes it in the key of a map, where it is hashable."""
+    if isinstance(plain, dict | list | tuple):
+        return cbor2.loads(cbor2.dumps(plain), immutable=True)
+    return plain
 
 
 def constant(value: Any) -> Callable[[], Any]:

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, NamedTuple
 import cbor2
 
 from quorum.machine.pydantic_models import GIVEN
+from quorum.machine.records import as_key
 from quorum.machine.schema import Field, Node, Schema, Type
 
 _SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
@@ -98,9 +99,9 @@ class Translator:
                 items = zip(value, parts, theirs.parts, strict=True)
                 return [self._part(at, *item) for at, item in enumerate(items)]
             case "dict":
-                for key in value:
-                    self._part([key], key, parts[0], theirs.parts[0])
-                return {k: self._part([k], v, parts[1], theirs.parts[1]) for k, v in value.items()}
+                keys = [as_key(self._part([k], k, parts[0], theirs.parts[0])) for k in value]
+                values = [self._part([k], v, parts[1], theirs.parts[1]) for k, v in value.items()]
+                return dict(zip(keys, values, strict=True))
             case _:
                 return value
 

@@ -35,6 +35,7 @@ from quorum import (
     encode,
     register_type,
 )
+from quorum.batteries import Set
 from quorum.core.messages import Entries
 from quorum.machine.commands import NotUpgraded, command_of
 from quorum.machine.state_machine import succeeded
@@ -62,6 +63,17 @@ class Fee:
 @dataclass
 class Close:
     reason: str
+
+
+@dataclass(frozen=True)
+class OldSeat:
+    row: int
+
+
+@dataclass(frozen=True)
+class Seat:
+    row: int
+    deck: int = 0
 
 
 class Item(BaseModel):
@@ -161,6 +173,7 @@ DECIMALS = ("1.10", "-0.00", "0E+3", "NaN", "-Infinity", "1." + "3" * 50)
         (list[IPv4Address | IPv6Address | None], [ip_address("::1"), None]),
         (list[UUID | datetime | None], [ID, datetime(2026, 1, 1, tzinfo=UTC)]),
         (list[UUID | str], [ID, str(ID)]),
+        (dict[tuple[OldSeat, frozenset[int]], Decimal], {(OldSeat(1), frozenset({2})): Decimal(3)}),
         (list[timedelta | int], [timedelta(1), 1]),
         (dict[Decimal, frozenset[timedelta]], {Decimal("-0"): frozenset({timedelta(1)})}),
         (list[Decimal | float | None], [Decimal("NaN"), Decimal(1), 1.0]),
@@ -294,6 +307,11 @@ def test_a_model_gains_a_field_in_a_rolling_upgrade():
         machine.upgrade(2)
     assert new.state_digest() == machines[-1].state_digest()
     check_upgrade(keeper(OldJob), keeper(Job), [encode(type(old.state).keep, OldJob(name="a"))])
+
+
+def test_a_class_of_keys_gains_a_field_in_a_rolling_upgrade():
+    """So a `Set` or a `Dict` of the batteries can have such keys."""
+    check_upgrade(Set[OldSeat], Set[Seat], [encode(Set.add, {"row": 1})])
 
 
 def test_a_union_gains_a_member_with_equal_fields_in_a_rolling_upgrade():
