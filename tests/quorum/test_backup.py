@@ -110,6 +110,18 @@ async def test_a_restored_generic_object_knows_its_types(tmp_path):
         assert "saved" == await client.read(Dict.get, (1, 2))
 
 
+def test_versions_leap_wherever_their_objects_are_stored():
+    """A `Value` in a dict is no part, but its versions must not be used twice either."""
+
+    @define
+    class Settings(App):
+        values: dict[str, Value[int]] = field(factory=lambda: {"a": Value()})
+
+    machine = quorum.Replicated(Settings())
+    tell_recovery(machine, 100, 0)
+    assert 100 == machine.state.values["a"].version == machine.state.value.version
+
+
 def test_a_recovery_hides_the_context_of_decimal():
     """So it does the same as a command would."""
 
@@ -243,7 +255,7 @@ def test_a_recovery_revokes_the_tokens_in_the_backup():
     """Their holders may have lost the lock since."""
     locks = Locks()
     token, _ = locks.acquire("pump", "ann", 60.0, quorum.Moment(5, 0.0))
-    locks._after_recovery(quorum.Moment(1000, 1.0))
+    quorum.Replicated(locks).after_recovery(1000, 1000)
     assert not locks.renew("pump", token, 60.0, quorum.Moment(1001, 2.0))
     assert (0, 58.0) == locks.acquire("pump", "bob", 60.0, quorum.Moment(1002, 2.0))
 

@@ -184,8 +184,6 @@ class Locks:
 
     def _after_recovery(self, at: Moment) -> None:
         self.recovered_at = at.time
-        for lock in self.held.values():
-            lock._after_recovery(at)  # noqa: SLF001 - only fields are told by the server
 
 
 def _recovery_wait(recovered_at: float | None, at: Moment) -> float:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
 from functools import cached_property
 from typing import (
     Any,
@@ -278,6 +279,8 @@ class Command:
             raise TypeError(f"it needs {sorted(self._required)}")
         forms = self._forms
         typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
+        for name in self.added.keys() - typed.keys() if self.added else ():
+            typed[name] = deepcopy(self._signature.parameters[name].default)  # it may be stored
         if _SHARED in plain:
             share(typed, plain[_SHARED])
         return typed

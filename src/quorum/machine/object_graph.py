@@ -68,6 +68,18 @@ def is_deeper(root: object, depth_max: int) -> bool:
     return bool(level)
 
 
+def records_in(root: object) -> list[Any]:
+    """Return the root, and once each object with fields that is stored anywhere in it."""
+    found, waiting = {id(root): root}, deque(_parts(root))
+    while waiting:
+        value = waiting.popleft()
+        if id(value) not in found:
+            if field_names(value.__class__) is not None:
+                found[id(value)] = value
+            waiting += _parts(value)
+    return list(found.values())
+
+
 def _parts(value: Any) -> Collection[Any]:
     if names := field_names(value.__class__):
         return [getattr(value, name, None) for name in names]

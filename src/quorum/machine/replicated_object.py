@@ -50,7 +50,7 @@ from quorum.machine.commands import (
 from quorum.machine.failures import failure_of
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.migrations import migrations_of
-from quorum.machine.object_graph import field_names, has_more_values
+from quorum.machine.object_graph import field_names, has_more_values, records_in
 from quorum.machine.object_snapshot import ObjectSnapshots, field_types
 from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.machine.sessions import Sessions
@@ -201,13 +201,13 @@ class Replicated(Generic[S]):
                 method(part_of(self.state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of its parts.
+        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of all objects in it.
 
         That may change a part which the release of the backup did not have. The new cluster then
         records a schema of its own, as after a bootstrap.
         """
-        for path in self.paths:
-            if method := getattr(part_of(self.state, path), "_after_recovery", None):
+        for record in records_in(self.state):
+            if method := getattr(record, "_after_recovery", None):
                 method(Moment(index, stamp / 1000, self.in_force))
         try:
             self._snapshots.encode(self.state, self.schema, strict=True)

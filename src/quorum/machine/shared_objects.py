@@ -86,7 +86,8 @@ def _has_identity(kind: Any) -> bool:
     if is_model(kind):
         is_frozen = kind.model_config.get("frozen", False)
     elif attrs.has(kind):
-        is_frozen = attrs.inspect(kind).is_frozen
+        decorated = next(base for base in kind.__mro__ if "__attrs_attrs__" in vars(base))
+        is_frozen = attrs.inspect(decorated).is_frozen
     else:
         is_frozen = kind.__dataclass_params__.frozen
     return not is_frozen or kind.__eq__ is object.__eq__

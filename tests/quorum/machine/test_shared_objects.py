@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from attrs import define, field, frozen
 
-from quorum import Entries, Replicated, command
-from quorum.machine.commands import encode
+from quorum import Entries, Replicated, batteries, command
+from quorum.machine.commands import command_of, encode
 from quorum.machine.shared_objects import share, shared_places
 from quorum.machine.state_machine import snapshot_bytes
 
@@ -215,3 +215,32 @@ def test_a_subclass_that_copies_itself_as_a_plain_number_is_accepted():
             return int, (int(self),)
 
     assert encode(Jobs.take, number=7) == encode(Jobs.take, number=Token(7))
+
+
+def test_a_subclass_needs_no_decorator_of_its_own():
+    """It has the fields of its attrs base class."""
+
+    class Visits(batteries.Counter):
+        pass
+
+    machine = Replicated(Visits(3))
+    machine.restore(machine.snapshot())
+    assert Visits(3) == machine.state
+
+
+def test_older_commands_do_not_share_the_default_of_an_added_argument():
+    """A change of it would last only until the next restart of this server."""
+
+    @define
+    class Notes:
+        tags: list[list[str]] = field(factory=list)
+
+        @command(added={"tags": 2})
+        def add(self, tags: list[str] = []) -> None:  # noqa: B006 - the point
+            tags.append("new")
+            self.tags.append(tags)
+
+    machine = Replicated(Notes())
+    call = machine.encode_call((), command_of(Notes.add), (), {})
+    machine.apply(Entries(1, (1, 1), (0, 0), bytes(2), (call, call)))
+    assert [["new"], ["new"]] == machine.state.tags
