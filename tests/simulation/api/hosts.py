@@ -81,8 +81,6 @@ class Host:
         self.disk_works.set()
         self.replica: Replica[Any] | None = None
         """None while the process does not run."""
-        self.entries_at_start = 0
-        """The last index of its log when the process began."""
         self.is_short_of_memory = False
         """True if the next command that allocates memory fails."""
         self.failures: list[str] = []
@@ -215,7 +213,6 @@ class Host:
             random=random,
             timeout=TIMEOUT,
         ) as replica:
-            self.entries_at_start = replica.server.statistics().last_index
             if not self._process.cancel_called:
                 self.replica = replica
             if self.work is not None:

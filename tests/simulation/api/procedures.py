@@ -238,7 +238,7 @@ async def return_with_old_disks(world: World, first: Host, others: list[Host]) -
     for host in others:
         host.work = None
         host.start()
-    if world.random.random() < 0.5:  # the operator has forgotten to wipe it
+    if world.random.random() < 0.5 and await has_data(world, others[0]):  # it was not wiped
         name = others[0].name
         add_old = lambda it: it.server.add_member(name, ADDRESSES[name])
         await change_members("adding", lambda: at_server(first, add_old))
@@ -246,10 +246,15 @@ async def return_with_old_disks(world: World, first: Host, others: list[Host]) -
     for host in others:
         members = host.replica and host.replica.server.statistics().members
         has_joined = members and set(members.everyone) != set(NAMES[:3])
-        if host.entries_at_start > 1:  # a disk with only the bootstrap's entry counts as empty
-            require(not has_joined, "Old servers cannot join", f"{host.name} is in {members}")
+        require(not has_joined, "Old servers cannot join", f"{host.name} has the members {members}")
         await host.stop()
     world.network.heal(links)
+
+
+async def has_data(world: World, host: Host) -> bool:
+    """Return whether a starting server has more than the bootstrap's entry, or counts as empty."""
+    await world.wait_until(lambda: host.replica is not None, f"{host.name} runs")
+    return bool(host.replica.server.statistics().last_index > 1)
 
 
 async def stall_disk(world: World) -> None:
