@@ -42,6 +42,7 @@ class Form:
 
     def arrives(self, value: Any) -> Any:
         """Return the value after encoding and decoding it."""
-        if value.__class__ is self._kind and self._kind in _PLAIN_TYPES:
+        kind = value.__class__
+        if kind is self._kind and (kind in _PLAIN_TYPES or (kind is str and value.isascii())):
             return value
         return self.typed(cbor2.loads(cbor2.dumps(self.plain(value))))

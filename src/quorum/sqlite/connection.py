@@ -21,7 +21,7 @@ from quorum.errors import MachineFailed
 from quorum.machine.local_errors import is_local
 
 PREFIX: Final = "quorum_"
-"""The beginning of the names of our own tables and savepoints."""
+"""The beginning of the names of our own table and savepoint."""
 
 _DATE_FUNCTIONS: Final = {"date": 1, "time": 1, "datetime": 1, "julianday": 1, "unixepoch": 1}
 _DATE_FUNCTIONS.update(strftime=2, timediff=2)
@@ -164,8 +164,8 @@ class Connection(sqlite3.Connection):
         """Begin a command or a migration, whose random numbers depend only on the seed."""
         if not self.in_transaction:
             self.run("BEGIN IMMEDIATE")
+        self.run("REPLACE INTO quorum_state (key) VALUES (0)")  # resets `last_insert_rowid()`
         self.run("SAVEPOINT quorum_command")
-        self.run("REPLACE INTO quorum_state VALUES (0, NULL)")  # resets `last_insert_rowid()`
         self._seed, self._draws, self._in_command, self.problem = seed, 0, True, ""
 
     def end_command(self, *, keep: bool) -> str:

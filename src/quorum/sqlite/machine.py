@@ -4,8 +4,9 @@ A run of commands is one transaction. It also stores the index of the last entry
 that have changed, so after any crash the file has a state that existed, and says which one. The
 file alone is a complete snapshot.
 
-    quorum_state      single values; see `_Key`
-    quorum_sessions   one row for each session, with the results that its client may ask for again
+Our table `quorum_state` has single values (see `_Key`), and a row for each session under its
+negated ID, with the results that its client may ask for again. A commit writes whole pages, so a
+second table would make that of a single command a quarter larger.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ DIGEST_CHUNK_BYTES: Final = 1 << 16
 
 
 class _Key(IntEnum):
-    """The rows of `quorum_state`. Row 0 belongs to the `Connection`."""
+    """The single values in `quorum_state`. Row 0 belongs to the `Connection`."""
 
     INDEX = 1
     CLOCK = 2
@@ -185,7 +186,7 @@ class DatabaseMachine(StoredSessions):
     def after_recovery(self, index: Index, stamp: int) -> None:
         """See `NoticesRecovery`."""
         self._change(f"recovery {index}", partial(super().after_recovery, index, stamp))
-        self._writer.run("DELETE FROM quorum_sessions")
+        self._writer.run("DELETE FROM quorum_state WHERE key < 0")
         self._commit(index)
 
     def snapshot(self) -> bytes:
@@ -221,13 +222,12 @@ class DatabaseMachine(StoredSessions):
         chunks = _content(stack.enter_context(files.reading()), stack)
         return chunks if files.is_durable else b"".join(chunks)
 
-    # Our own tables.
+    # Our own table.
 
     def _create(self) -> None:
         writer = self._writer
         writer.run("BEGIN IMMEDIATE")
-        writer.run("CREATE TABLE quorum_state (key INTEGER PRIMARY KEY, value)")
-        writer.run("CREATE TABLE quorum_sessions (id INTEGER PRIMARY KEY, active, data)")
+        writer.run("CREATE TABLE quorum_state (key INTEGER PRIMARY KEY, value, active)")
         initial = (0, 0, 1, None, _without_layout(self._sql_schema), 0)
         for key, value in zip(_Key, initial, strict=True):
             self._set(key, value)
@@ -242,7 +242,7 @@ class DatabaseMachine(StoredSessions):
     def _load(self) -> Index:
         """Read everything that is kept in memory, and return the index of the last entry."""
         commands, writer = self._commands, self._writer
-        values = dict(writer.run("SELECT key, value FROM quorum_state"))
+        values = dict(writer.run("SELECT key, value FROM quorum_state WHERE key > 0"))
         if values[_Key.SQL_SCHEMA] != _without_layout(self._sql_schema):
             raise MachineTooOld(
                 f"{type(commands.state).__name__}.schema is not the one that the database was "
@@ -252,7 +252,7 @@ class DatabaseMachine(StoredSessions):
         commands.state = bound(commands.state, writer)
         commands.in_force, data = values[_Key.VERSION], values[_Key.COMMAND_SCHEMA]
         commands.schema = self._saved_schema = data and SchemaInForce(data, commands.schemas)
-        rows = writer.run("SELECT id, data FROM quorum_sessions ORDER BY active")
+        rows = writer.run("SELECT -key, value FROM quorum_state WHERE key < 0 ORDER BY active")
         self.load(values[_Key.CLOCK], [Row(key, *cbor2.loads(data)) for key, data in rows])
         index: Index = values[_Key.INDEX]
         return index
@@ -271,20 +271,20 @@ class DatabaseMachine(StoredSessions):
             writer.run("BEGIN IMMEDIATE")
         for key, active, row in self.take_changes():
             if row is None:
-                writer.run("DELETE FROM quorum_sessions WHERE id = ?", key)
+                writer.run("DELETE FROM quorum_state WHERE key = ?", -key)
             else:
                 data = cbor2.dumps((row.ttl_ms, row.heard, row.below, row.results))
-                writer.run("REPLACE INTO quorum_sessions VALUES (?, ?, ?)", key, active, data)
+                writer.run("REPLACE INTO quorum_state VALUES (?, ?, ?)", -key, data, active)
         if schema is not self._saved_schema:
             self._set(_Key.COMMAND_SCHEMA, schema and schema.data)
             self._saved_schema = schema
-        both = "REPLACE INTO quorum_state VALUES (?, ?), (?, ?)"
+        both = "REPLACE INTO quorum_state VALUES (?, ?, NULL), (?, ?, NULL)"
         writer.run(both, _Key.INDEX.value, index, _Key.CLOCK.value, self.clock)
         writer.run("COMMIT")
         self._commands.uncommitted.clear()
 
     def _set(self, key: _Key, value: object) -> None:
-        self._writer.run("REPLACE INTO quorum_state VALUES (?, ?)", key, value)
+        self._writer.run("REPLACE INTO quorum_state VALUES (?, ?, NULL)", key, value)
 
 
 def _without_layout(sql: str) -> str:

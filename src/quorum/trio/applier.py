@@ -2,8 +2,10 @@
 
 A short run of entries is applied within the step of the loop that committed it, and all its callers
 are woken together. Longer runs, snapshots and restores go through a task that lets other tasks run
-between slices, so that heartbeats are not late. Effects are always performed in order. For
-a machine with a thread of its own everything goes through that task, which waits for the thread.
+between slices, so that heartbeats are not late. Effects are always performed in order.
+
+A machine with a thread of its own gets a short run within the step, too, if a caller here waits.
+If the thread takes long, the task waits for it. Runs that nobody waits for are collected first.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from functools import partial
 from itertools import accumulate, count
 from logging import WARNING
 from time import perf_counter
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
@@ -35,10 +37,11 @@ from quorum.machine.state_machine import (
     switch_version,
 )
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
+from quorum.storage.worker_thread import Job
 from quorum.trio.digest_taker import DigestTaker
 from quorum.trio.futures import PendingTasks, Waiter
 from quorum.trio.inbox import Inbox
-from quorum.trio.machine_host import CHECKPOINT, MachineHost
+from quorum.trio.machine_host import CHECKPOINT, SHORT_SECONDS, MachineHost
 from quorum.trio.snapshot_taker import SnapshotTaker
 
 Order: TypeAlias = Apply | Restore | Snapshot
@@ -52,12 +55,19 @@ SLICE_BYTES_MAX = 128 * 1024
 """Entries, and their bytes, that are applied before other tasks may run. A larger entry is a slice
 of its own. Large entries often contain many commands, so their bytes count, too."""
 
-GATHER_SECONDS = 0.005
-"""While nobody here waits for a machine in a thread, entries are collected for so long. A follower
-then needs fewer calls to the thread, and fewer transactions."""
+GATHER_SECONDS = 0.05
+"""While nobody here waits for a machine in a thread, a slice of entries is collected for at most so
+long. A follower then needs fewer calls to the thread, and fewer transactions."""
 
 DURABLE_POLL_SECONDS = 0.01
 """How often a machine on disk looks whether the log has adopted the snapshot that it is to get."""
+
+
+class _Started(NamedTuple):
+    """A run that the machine's thread is applying."""
+
+    entries: Entries
+    job: Job[Sequence[Any]]
 
 
 class Applier:
@@ -78,7 +88,7 @@ class Applier:
         """The machine has applied all entries up to this one."""
         self._host, self._machine = host, host.machine
         self._is_threaded = host.thread is not None
-        self._is_gathering = False
+        self._gathering: trio.CancelScope | None = None
         self._durable_index = durable_index
         self._version = 1
         """The version at `index`."""
@@ -87,7 +97,7 @@ class Applier:
         self._inbox = inbox
         self._snapshots = snapshots
         self._digests = digests
-        self._effects: deque[Order | DigestTaker] = deque()
+        self._effects: deque[Order | _Started | DigestTaker] = deque()
         """The effects that wait. The `DigestTaker` among them stands for a digest."""
         self._has_effects = trio.Event()
         self._watchers: list[tuple[Index, int, Waiter]] = []
@@ -98,26 +108,45 @@ class Applier:
         """Perform an effect. Return its event if it is done; otherwise the inbox gets it later."""
         if (
             self._effects
-            or self._is_threaded
+            or (self._is_threaded and not self._is_awaited)
             or type(order) is not Apply
             or not _is_one_slice(order.entries)
             or (self._digests and self._digests.due_after(order.entries))
         ):
             self._enqueue(order)
             return ()
-        self._report(order.entries, self._results(order.entries))
+        if self._host.thread is None:
+            results = self._results(order.entries)
+        else:
+            job = self._host.thread.start(partial(self._apply_in_place, order.entries))
+            if not job.ends_within(SHORT_SECONDS):
+                self._enqueue(_Started(order.entries, job))
+                return ()
+            results = job.result_now()
+        self._report(order.entries, results)
         return (Applied(self.index),)
 
-    def _enqueue(self, order: Order) -> None:
+    def hurry(self) -> None:
+        """Apply the entries that are being collected now, because a caller may need them."""
+        if self._gathering is not None:
+            self._gathering.cancel()
+
+    @property
+    def _is_awaited(self) -> bool:
+        return bool(len(self._pending) or self._watchers)
+
+    def _enqueue(self, order: Order | _Started) -> None:
         """Queue an effect. Short runs that wait for a thread are joined, to save calls to it."""
         effects = self._effects
-        under_way = 0 if self._is_gathering else 1
+        under_way = 1 if self._gathering is None else 0
         if self._is_threaded and len(effects) > under_way:
             match effects[-1], order:
                 case Apply(first), Apply(second) if _is_one_slice(first):
                     effects.pop()
                     order = Apply(_joined(first, second))
         effects.append(order)
+        if self._gathering is not None and not self._has_room():
+            self.hurry()
         self._has_effects.set()
 
     async def resume(self, mark: SnapshotMark) -> None:
@@ -142,6 +171,7 @@ class Applier:
             return
         watcher = (index, next(self._watcher_numbers), Waiter())
         insort(self._watchers, watcher)
+        self.hurry()
         try:
             await watcher[2].wait()
         except trio.Cancelled:
@@ -163,14 +193,14 @@ class Applier:
                 self._digests.start(nursery, partial(self._order_digest, self._digests))
             while True:
                 await self._has_effects.wait()
-                if self._is_threaded and not len(self._pending) and not self._watchers:
-                    self._is_gathering = True
-                    await trio.sleep(GATHER_SECONDS)
-                    self._is_gathering = False
+                await self._gather()
                 while self._effects:
                     match self._effects[0]:
                         case Apply(entries):
                             await self._apply_slices(entries)
+                        case _Started(entries, job):
+                            self._report(entries, await job.result())
+                            self._inbox.put(Applied(self.index))
                         case Restore(mark):
                             await self._restore(mark)
                         case Snapshot(mark):
@@ -179,6 +209,18 @@ class Applier:
                             await digests.take()
                     self._effects.popleft()
                 self._has_effects = trio.Event()
+
+    async def _gather(self) -> None:
+        """Wait for more entries, if a thread is to get a short run that nobody waits for."""
+        if self._is_threaded and not self._is_awaited and self._has_room():
+            with trio.move_on_after(GATHER_SECONDS) as self._gathering:
+                await trio.sleep_forever()
+            self._gathering = None
+
+    def _has_room(self) -> bool:
+        """Return whether all that waits is one run of at most a slice."""
+        first = self._effects[0]
+        return len(self._effects) == 1 and type(first) is Apply and _is_one_slice(first.entries)
 
     def _order_digest(self, digests: DigestTaker) -> None:
         if not self._effects:
@@ -203,12 +245,14 @@ class Applier:
             await self._apply(entries)
 
     async def _apply(self, entries: Entries) -> None:
-        def apply() -> Sequence[Any]:
-            results = self._results(entries)
-            self._host.index = entries.last
-            return results
+        apply = partial(self._apply_in_place, entries)
+        self._report(entries, await self._host.call(apply, is_awaited=self._is_awaited))
 
-        self._report(entries, await self._host.call(apply))
+    def _apply_in_place(self, entries: Entries) -> Sequence[Any]:
+        """Apply entries, and tell the host. Call this where the machine runs."""
+        results = self._results(entries)
+        self._host.index = entries.last
+        return results
 
     def _report(self, entries: Entries, results: Sequence[Any]) -> None:
         """Tell everybody who waits that the machine has applied these entries."""

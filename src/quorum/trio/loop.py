@@ -200,6 +200,7 @@ class Loop:
 
     def _on_request(self) -> None:
         """Wake the loop for a new request, or step the core at once if there is only one caller."""
+        self.applier.hurry()
         if self._idle and self.pending.has_lone_caller() and not self.inbox.has_work:
             self._deliver(self.pending.gather())
             # If the request has finished already, wake the loop so that the next ones are batched.

@@ -150,12 +150,17 @@ class MachineHost:
 
     # Calls.
 
-    async def call(self, function: Callable[[], T]) -> T:
-        """Call a function where the machine runs, after all calls that were made before."""
+    async def call(self, function: Callable[[], T], *, is_awaited: bool = True) -> T:
+        """Call a function where the machine runs, after all calls that were made before.
+
+        Unless a caller awaits it, the event loop does not block: a follower's replies come first.
+        """
         if self.thread is None:
             return function()
         job = self.thread.start(function)
-        return job.result_now() if job.ends_within(SHORT_SECONDS) else await job.result()
+        if is_awaited and job.ends_within(SHORT_SECONDS):
+            return job.result_now()
+        return await job.result()
 
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function that only reads the machine."""

@@ -94,7 +94,7 @@ def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement
         "ATTACH ':memory:' AS other",
         "CREATE TEMP TABLE t (a)",
         "CREATE TABLE temp.t (a)",
-        "SELECT * FROM quorum_sessions",
+        "SELECT * FROM quorum_state",
         "DROP TABLE Quorum_State",
         "CREATE TABLE t (a REFERENCES items DEFERRABLE INITIALLY DEFERRED)",
     ],

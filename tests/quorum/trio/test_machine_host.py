@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 import pytest
 import trio
+import trio.testing
 from attrs import define, evolve, field
 
 from quorum import (
@@ -20,6 +21,7 @@ from quorum import (
     command,
     open_server,
 )
+from quorum.trio import applier
 from quorumkit.durable_files import write_durably
 from tests.quorum.conftest import Journal
 from tests.quorum.sqlite.shop import SMALL_LOG, start_cluster, until
@@ -110,6 +112,55 @@ async def test_a_slow_machine_causes_back_pressure_and_no_election(nursery, tmp_
     await cluster.start(leader.id)
     await cluster.settle()
     assert {"state machine"} == machine.threads == cluster.machines[leader.id].threads
+
+
+async def test_commands_stay_in_order_behind_one_that_the_loop_stopped_waiting_for(
+    nursery, tmp_path
+):
+    """Each caller gets its own result, although the first run was begun within a step."""
+    cluster = await start_cluster(nursery, tmp_path, SlowJournal, names=("ann",))
+    ann, machine = await cluster.leader(), cluster.machines["ann"]
+    await ann.read_barrier()
+    await trio.testing.wait_all_tasks_blocked()
+    machine.running.clear()
+    accepted = []
+    for each in COMMANDS[:3]:
+        last = ann.statistics().last_index
+        accepted.append(ann.submit(each))
+        await until(lambda: ann.statistics().commit > last)  # noqa: B023 - it is awaited here
+    machine.running.set()
+    assert [1, 2, 3] == [await each.wait() for each in accepted]
+    await until(lambda: ann.statistics().applied == ann.statistics().commit)
+    assert COMMANDS[:3] == machine.commands
+
+
+@pytest.mark.parametrize("reason", ["read", "watch", "full slice"])
+async def test_a_follower_collects_entries_until_somebody_needs_them(
+    nursery, tmp_path, monkeypatch, reason
+):
+    """Its thread is called rarely, but no reader waits for the end of the collection."""
+    config = evolve(SMALL_LOG, snapshot_entries=1000)
+    cluster = await start_cluster(nursery, tmp_path, SlowJournal, config=config)
+    leader = await cluster.leader()
+    follower = cluster.followers(leader)[0]
+    await follower.read_barrier()
+    await trio.testing.wait_all_tasks_blocked()
+    monkeypatch.setattr(applier, "GATHER_SECONDS", 3600)
+    for each in COMMANDS[:3]:
+        await leader.propose(each)
+    index = leader.applied_index
+    await until(lambda: follower.statistics().commit >= index)
+    assert [] == cluster.machines[follower.id].commands
+
+    with trio.fail_after(30):
+        if reason == "read":
+            await follower.read_barrier()
+        elif reason == "watch":
+            await follower.wait_applied(index)
+        else:
+            await leader.propose_many([bytes(applier.SLICE_BYTES_MAX)] * 2)
+            await until(lambda: follower.applied_index >= index)
+    assert COMMANDS[:3] == cluster.machines[follower.id].commands[:3]
 
 
 async def test_an_object_in_a_thread_is_read_only_there(nursery, tmp_path):
