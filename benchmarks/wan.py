@@ -33,7 +33,6 @@ from catalog.interfaces.demo.scene import Scene
 
 NOTE = "bounds are upper limits; the delay is the same in both directions, without jitter and loss"
 START_SECONDS = 180.0
-ECHO_HOST = 200
 LOOK_SECONDS = 0.01
 OVERHEAD_MS = 5.0
 REST_BYTES = 100.0
@@ -97,8 +96,7 @@ async def bare_connection(
     here: Datacenter, there: Datacenter
 ) -> AsyncIterator[Callable[[], Awaitable[object]]]:
     """Yield a function that makes a one-byte round trip to the other data centre."""
-    bind, gate = await there.site.publish(ECHO_HOST)
-    await here.site.publish(ECHO_HOST)
+    bind, gate = await there.site.publish(callers=here.site.number)
     host, port = parse_address(bind)
 
     async def answer(stream: trio.SocketStream) -> None:
@@ -107,8 +105,7 @@ async def bare_connection(
 
     async with trio.open_nursery() as nursery:
         await nursery.start(partial(trio.serve_tcp, answer, port, host=host))
-        source = here.site.host(ECHO_HOST)
-        stream = await trio.open_tcp_stream(*parse_address(gate), local_address=source)
+        stream = await trio.open_tcp_stream(*parse_address(gate))
 
         async def echo() -> None:
             await stream.send_all(b"x")
@@ -166,8 +163,8 @@ async def until_given(asked: Datacenter, owner: Datacenter) -> float:
 
 async def rest(relay: Relay, here: Datacenter, there: Datacenter, seconds: float) -> Rows:
     """Measure the WAN traffic of idle servers."""
-    hosts = [place.site.host(number) for place in (here, there) for number in (1, 2, 3)]
-    gates = [relay.gates[host] for host in hosts]
+    servers = here.site.servers + there.site.servers
+    gates = [gate for gate in relay.gates.values() if gate.address in servers]
     before = sum(gate.traffic for gate in gates), sum(gate.packets for gate in gates)
     await trio.sleep(seconds)
     traffic = (sum(gate.traffic for gate in gates) - before[0]) / len(gates) / seconds

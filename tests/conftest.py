@@ -9,6 +9,9 @@ from __future__ import annotations
 import gc
 import hashlib
 import os
+import socket
+import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -64,6 +67,11 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     patch = pytest.MonkeyPatch()
     patch.setattr(trio, "run", without_pauses(trio.run))
     session.config.add_cleanup(patch.undo)
+    if sys.platform == "darwin":  # its default of 256 open files is too few for some tests
+        import resource  # noqa: PLC0415
+
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 10_240), hard))
 
 
 @pytest.fixture(autouse=True)
@@ -79,6 +87,24 @@ def autojump_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
     clock = MockClock(autojump_threshold=0)
     monkeypatch.setattr(trio.to_thread, "run_sync", holding(clock, trio.to_thread.run_sync))
     return clock
+
+
+@pytest.fixture
+def loopback_addresses() -> None:
+    """Skip a test that needs more addresses than 127.0.0.1 on a system without them."""
+    try:
+        socket.create_server(("127.0.1.2", 0)).close()
+    except OSError:
+        pytest.skip("it needs loopback addresses besides 127.0.0.1, which macOS lacks")
+
+
+@pytest.fixture
+def socket_path() -> Iterator[Path]:
+    """A path for a Unix socket. On macOS `tmp_path` exceeds their limit of 103 bytes."""
+    if not hasattr(socket, "AF_UNIX"):
+        pytest.skip("this system has no Unix sockets")
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory, "socket")
 
 
 @pytest.hookimpl(optionalhook=True)

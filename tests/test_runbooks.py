@@ -102,7 +102,7 @@ class Deployment:
 
 
 @pytest.fixture
-def deployment(tmp_path: Path) -> Iterator[Deployment]:
+def deployment(tmp_path: Path, loopback_addresses: None) -> Iterator[Deployment]:
     """Three machines on which nothing runs yet; all that runs at the end is ended."""
     random = Random()
     for name in ("bin", "run", "lib", "registry", "etc", "backups"):

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from quorumkit.addresses import Address
-from quorumkit.system import IS_WINDOWS
+from quorumkit.system import open_socket
 
 ANY_IPV6: Final = "::"
 """All addresses of the machine, IPv6 and IPv4."""
@@ -26,10 +26,8 @@ async def open_tcp_listeners(address: Address) -> list[trio.SocketListener]:
     host, port = address
     if host != ANY_IPV6:
         return await trio.open_tcp_listeners(port, host=host)
-    listening = trio.socket.socket(socket.AF_INET6, socket.SOCK_STREAM)
+    listening = trio.socket.from_stdlib_socket(open_socket(socket.AF_INET6, socket.SOCK_STREAM))
     try:
-        if not IS_WINDOWS:  # there it would let a second process listen at the same port
-            listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         await listening.bind((host, port))
         listening.listen(BACKLOG)
     except BaseException:

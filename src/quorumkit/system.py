@@ -8,9 +8,10 @@ from __future__ import annotations
 import errno
 import os
 import signal
+import socket
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from threading import Lock
 from typing import Final
@@ -24,11 +25,30 @@ except ImportError:  # Windows
 
 IS_WINDOWS: Final = sys.platform == "win32"
 
+STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM) + (
+    (signal.SIGBREAK,) if hasattr(signal, "SIGBREAK") else ()
+)
+"""The signals that ask a program to stop. On Windows other programs can send only Ctrl-Break."""
 RELOAD_SIGNALS: Final = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
 """The signal that asks a daemon to read its settings again, if the system has one."""
 
+PORT_TAKEN: Final = (errno.EADDRINUSE, errno.EACCES) if IS_WINDOWS else (errno.EADDRINUSE,)
+"""The errors of `bind` after which another port may work. Windows reserves ranges of ports."""
+IP_PKTINFO: Final = 8 if sys.platform == "linux" else None
+"""The option that reports the destination of each datagram, which Python 3.11 does not name."""
+
+_WINSOCK_ERRORS: Final = range(10_000, 12_000)
 _SEEKING: Final = Lock()
 """Makes a seek and the following read or write one step, on a system without `pread`."""
+
+
+def describe_errno(number: int) -> str:
+    """Return the system's text for an error like `os.strerror`, also for a socket on Windows."""
+    if sys.platform == "win32" and number in _WINSOCK_ERRORS:
+        import ctypes  # noqa: PLC0415
+
+        return ctypes.FormatError(number).rstrip(".")
+    return os.strerror(number)
 
 
 # Files.
@@ -63,6 +83,12 @@ if sys.platform == "win32":
             code = ctypes.get_last_error()
             raise OSError(None, ctypes.FormatError(code), str(path), code)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
+
+
+def remove_unless_open(path: Path) -> None:
+    """Remove a file if it exists. On Windows it stays if it is open, except by `open_file`."""
+    with suppress(PermissionError) if IS_WINDOWS else nullcontext():
+        path.unlink(missing_ok=True)
 
 
 def write_at(descriptor: int, data: bytes | memoryview, offset: int) -> int:
@@ -148,6 +174,42 @@ def lock_file(path: Path) -> ExitStack:
 # Sockets.
 
 
+def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
+    """Return a socket to bind. One for IPv6 serves IPv4 too, unless Linux is told otherwise."""
+    opened = socket.socket(family, kind)
+    if IS_WINDOWS and family == socket.AF_INET6:
+        opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+    if not IS_WINDOWS and kind == socket.SOCK_STREAM:  # there two processes could share the port
+        opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    return opened
+
+
+def open_unix_socket() -> socket.socket:
+    """Return a Unix stream socket; raise `OSError` on a system that has none."""
+    if not hasattr(socket, "AF_UNIX"):
+        raise OSError("this system has no Unix sockets; use an address such as 127.0.0.1:8500")
+    return socket.socket(socket.AF_UNIX)
+
+
+def keep_alive(stream: trio.SocketStream) -> None:
+    """Make the kernel notice within about 30 seconds that a peer has vanished.
+
+    The last option, in milliseconds, covers connections with unacknowledged data, on which the
+    kernel sends no keepalive probes. Only Linux has it.
+    """
+    stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for option, value in (
+        ("TCP_KEEPIDLE", 10),
+        ("TCP_KEEPALIVE", 10),  # its name on macOS
+        ("TCP_KEEPINTVL", 5),
+        ("TCP_KEEPCNT", 4),
+        ("TCP_USER_TIMEOUT", 30_000),
+    ):
+        if hasattr(socket, option):
+            with suppress(OSError):  # the system may be older than Python's list of options
+                stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
+
+
 def direct_socket(stream: trio.abc.Stream) -> trio.socket.SocketType | None:
     """Return the socket of a stream if `os.read` and `os.write` may use it, which saves tasks.
 
@@ -171,7 +233,7 @@ def end_process_group(pid: int, *, force: bool) -> None:
     Windows has neither, and ends this one process at once. It may have ended already.
     """
     if hasattr(os, "killpg"):
-        with suppress(ProcessLookupError):
+        with suppress(ProcessLookupError, PermissionError):  # macOS: all of them are zombies
             os.killpg(pid, signal.SIGKILL if force else signal.SIGTERM)
     else:
         with suppress(OSError):
@@ -188,12 +250,25 @@ def memory_bytes() -> tuple[int, int]:
     return page * setting("SC_PHYS_PAGES"), page * setting("SC_AVPHYS_PAGES")
 
 
+def trim_memory() -> bool:
+    """Return free memory to the system; true if there was any. Only GNU's C library can do this."""
+    import ctypes  # noqa: PLC0415
+
+    try:
+        return bool(ctypes.CDLL(None).malloc_trim(0))
+    except (AttributeError, OSError, TypeError):  # another C library, or another system
+        return False
+
+
 def require_real_threads() -> None:
-    """Raise `RuntimeError` if gevent has replaced the modules that trio runs on."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey and any(map(monkey.is_module_patched, ("select", "socket", "threading"))):
-        raise RuntimeError(
-            "gevent has patched this process, and trio cannot run in it; nothing was started. Use "
-            "real threads, such as gunicorn's `--worker-class gthread`, or reach a catalog agent "
-            "through its HTTP API"
-        )
+    """Raise `RuntimeError` if gevent or eventlet has replaced the modules that trio runs on."""
+    for library, module, is_patched, parts in (
+        ("gevent", "gevent.monkey", "is_module_patched", ("select", "socket", "threading")),
+        ("eventlet", "eventlet.patcher", "is_monkey_patched", ("select", "socket", "thread")),
+    ):
+        if module in sys.modules and any(map(getattr(sys.modules[module], is_patched), parts)):
+            raise RuntimeError(
+                f"{library} has patched this process, and trio cannot run in it; nothing was "
+                "started. Use real threads, such as gunicorn's `--worker-class gthread`, or reach "
+                "a catalog agent through its HTTP API"
+            )

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import base64
-import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
@@ -15,6 +14,7 @@ import trustme
 from attrs import define, field
 
 import rumor
+from benchmarks.cluster import free_ports
 from catalog import Agent, AgentConfig, open_catalog
 from catalog.store.command import Applied
 from tests.catalog import stores
@@ -96,11 +96,9 @@ def eventually() -> Callable[[Callable[[], Awaitable[bool]]], Awaitable[None]]:
 
 
 @pytest.fixture
-def unused_address() -> Iterator[str]:
-    """An address whose port is closed."""
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{unused.getsockname()[1]}"
+def unused_address() -> str:
+    """An address whose port is closed. It is not bound, because macOS would then not refuse."""
+    return f"127.0.0.1:{free_ports(1)[0]}"
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import os
+from quorumkit.system import describe_errno
 
 DONE, FAILED, USAGE, NO_START, NO_AGENT, TAKEN, LOST = range(7)
 NOT_STARTABLE, NO_PROGRAM = 126, 127
@@ -20,7 +20,7 @@ def sentence(error: BaseException) -> str:
     """Return an error as one line."""
     if isinstance(error, OSError) and error.errno:
         where = f"{error.filename}: " if error.filename else ""
-        text = where + os.strerror(error.errno)
+        text = where + describe_errno(error.errno)
     else:
         text = str(error) or type(error).__name__
     return " ".join(text.split())

@@ -8,7 +8,6 @@ wait for `room` before they add a frame.
 from __future__ import annotations
 
 import os
-import socket
 
 import trio
 
@@ -31,23 +30,6 @@ FAULTS = (
     trio.TooSlowError,
 )
 """The errors of a connection. They end the connection, and never the agent."""
-
-
-def keep_alive(stream: trio.SocketStream) -> None:
-    """Make the kernel notice within about 30 seconds that a peer has vanished.
-
-    The last option, in milliseconds, covers connections with unacknowledged data, on which the
-    kernel sends no keepalive probes.
-    """
-    stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in (
-        ("TCP_KEEPIDLE", 10),
-        ("TCP_KEEPINTVL", 5),
-        ("TCP_KEEPCNT", 4),
-        ("TCP_USER_TIMEOUT", 30_000),
-    ):
-        if hasattr(socket, option):  # not on all systems
-            stream.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
 class Channel:

@@ -20,7 +20,7 @@ from attrs import define, field
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, check_names, check_role
 from catalog.errors import ProtocolError
-from catalog.rpc.channel import FAULTS, Channel, keep_alive
+from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.codec import Packed, dumps, unpacked
 from catalog.rpc.errors import ConnectionLost, Unreachable, raised
 from catalog.rpc.frames import (
@@ -41,6 +41,7 @@ from catalog.rpc.request import PUSHES_MAX, Request, Streaming
 from quorumkit.addresses import Address, format_address
 from quorumkit.errors import first_error
 from quorumkit.nursery import background_tasks
+from quorumkit.system import keep_alive
 from quorumkit.wakeup import Wakeup
 
 log = logging.getLogger("catalog")

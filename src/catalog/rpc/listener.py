@@ -19,6 +19,7 @@ import trio
 from catalog.errors import StartError
 from quorumkit.addresses import Address, format_address
 from quorumkit.listeners import open_tcp_listeners
+from quorumkit.system import PORT_TAKEN, open_socket
 
 log = logging.getLogger("catalog")
 
@@ -203,11 +204,11 @@ async def _listen(bind: Address) -> trio.SocketListener:
 
 def _is_free_for_udp(address: Address) -> bool:
     family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as udp:
+    with open_socket(family, socket.SOCK_DGRAM) as udp:
         try:
             udp.bind(address)
         except OSError as error:
-            if error.errno != errno.EADDRINUSE:
+            if error.errno not in PORT_TAKEN:
                 raise
             return False
     return True

@@ -20,7 +20,7 @@ import trio
 
 from catalog.config.tls import AGENT_ROLES, Stream, Trust, begins_with_tls, check_names, check_role
 from catalog.errors import Busy, ProtocolError
-from catalog.rpc.channel import FAULTS, Channel, keep_alive
+from catalog.rpc.channel import FAULTS, Channel
 from catalog.rpc.codec import Packed, dumps, loads
 from catalog.rpc.errors import fault_of
 from catalog.rpc.frames import (
@@ -41,6 +41,7 @@ from catalog.rpc.workers import Workers
 from catalog.unchecked import evolve_unchecked
 from quorumkit.errors import first_error
 from quorumkit.listeners import plain_host
+from quorumkit.system import keep_alive
 
 log = logging.getLogger("catalog")
 

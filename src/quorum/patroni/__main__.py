@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import logging
-import signal
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -16,6 +15,7 @@ from quorum import ConfigError, QuorumError, open_replica
 from quorum.batteries import Leases
 from quorum.patroni.settings import server_settings
 from quorum.settings import Settings
+from quorumkit.system import STOP_SIGNALS
 
 MODULE = '''"""Written by `python -m quorum.patroni install`. Delete this file to uninstall."""
 
@@ -90,7 +90,7 @@ def _validate(path: Path) -> None:
 
 
 async def _witness(settings: Settings) -> None:
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
         async with open_replica(settings.name, Leases[str](), **settings.parts()):
             await anext(signals)
 

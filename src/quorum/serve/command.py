@@ -19,7 +19,6 @@ invalid arguments.
 from __future__ import annotations
 
 import logging
-import signal
 import sys
 from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
 from collections.abc import Sequence
@@ -38,6 +37,7 @@ from quorum.trio.server import Server
 from quorumkit.addresses import parse_address
 from quorumkit.listeners import open_tcp_listeners
 from quorumkit.nursery import background_tasks
+from quorumkit.system import STOP_SIGNALS
 
 ONLY_NAME: Final = "n1"
 """The default name of a server that is a cluster by itself."""
@@ -62,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 async def _serve(state: object, settings: Settings, http: tuple[str, int] | None) -> None:
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
         async with (
             open_replica(settings.name, state, **settings.parts()) as replica,
             background_tasks() as nursery,

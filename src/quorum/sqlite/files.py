@@ -23,6 +23,7 @@ import trio
 from quorum.sqlite.connection import Connection
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import SNAPSHOT_SYNC_BYTES
+from quorumkit.system import remove_unless_open
 
 WAL_PAGES: Final = 4000
 """SQLite moves its write-ahead log into the database, with two syncs, after so many pages."""
@@ -60,6 +61,7 @@ class Files:
         with ExitStack() as on_error:
             on_error.callback(writer.close)
             writer.run(f"PRAGMA synchronous = {'NORMAL' if self.is_durable else 'OFF'}")
+            writer.run("PRAGMA fullfsync = ON")  # only macOS has it; see `system.sync_file`
             writer.run("PRAGMA journal_mode = WAL")
             writer.run(f"PRAGMA wal_autocheckpoint = {WAL_PAGES}")
             writer.run(f"PRAGMA journal_size_limit = {WAL_BYTES_KEPT}")
@@ -72,7 +74,7 @@ class Files:
             RealDisk().sync_directory(self.directory)  # the name of the file that stays
         for path in (*self.directory.glob("database-*"), *self.directory.glob("incoming")):
             if not path.name.startswith(self._path(self._number).name):
-                path.unlink(missing_ok=True)
+                remove_unless_open(path)  # by a query; then the next call removes it
 
     def close(self) -> None:
         """Close all connections. Queries that are running end soon."""

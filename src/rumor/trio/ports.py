@@ -7,13 +7,13 @@ sockets; :mod:`rumor.trio.memory` has a network within the process, for tests an
 from __future__ import annotations
 
 import socket
-from errno import EADDRINUSE
 from typing import Protocol
 
 import trio
 from attrs import define
 
 from quorumkit.listeners import ANY_IPV6, open_tcp_listeners, plain_host
+from quorumkit.system import PORT_TAKEN, open_socket
 from rumor.core.messages import Address
 
 RECEIVE_BUFFER_BYTES = 1 << 20
@@ -130,7 +130,7 @@ async def open_sockets(
             udp = _open_udp(host, tcp.socket.getsockname()[1])
         except OSError as error:
             await tcp.aclose()
-            if error.errno != EADDRINUSE or number != 0 or attempt == PORT_ATTEMPTS_MAX - 1:
+            if error.errno not in PORT_TAKEN or number != 0 or attempt == PORT_ATTEMPTS_MAX - 1:
                 raise
         else:
             return SocketPort(_address_of(udp), tcp, udp)
@@ -139,7 +139,7 @@ async def open_sockets(
 
 def _open_udp(host: str, number: int) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    udp = socket.socket(family, socket.SOCK_DGRAM)
+    udp = open_socket(family, socket.SOCK_DGRAM)
     try:
         udp.setblocking(False)
         udp.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)

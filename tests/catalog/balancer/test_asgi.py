@@ -60,11 +60,10 @@ def test_a_registration_that_vanishes_is_repeated(agent, port, has_ttl):
 @pytest.mark.long
 def test_the_registration_outlives_its_agent(port, unused_address):
     """The new agent has lost everything."""
-    address = unused_address.replace("127.0.0.1", "127.0.0.2")
     service = Service("web", address="127.0.0.1", port=port)
-    with serving(Registered(nothing, service, agent=address)):
+    with serving(Registered(nothing, service, agent=unused_address)):
         for _ in range(2):
-            with blocking.open_catalog(AgentConfig.dev(bind=address)) as agent:
+            with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
                 wait_until(lambda: agent.lookup("web").instances)
 
 

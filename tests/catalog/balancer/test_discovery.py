@@ -26,11 +26,10 @@ def port_of(balancer):
 
 def test_a_request_waits_for_an_agent_and_for_the_first_instance(unused_address):
     """Programs may start in any order."""
-    address = unused_address.replace("127.0.0.1", "127.0.0.2")
-    with Balancers(address, config=PATIENT) as balancers, ThreadPoolExecutor() as threads:
+    with Balancers(unused_address, config=PATIENT) as balancers, ThreadPoolExecutor() as threads:
         port = threads.submit(port_of, balancers["web"])
         wait_until(lambda: "cannot be read" in balancers["web"].outage)
-        with blocking.open_catalog(AgentConfig.dev(bind=address)) as agent:
+        with blocking.open_catalog(AgentConfig.dev(bind=unused_address)) as agent:
             agent.register(Service("web", port=81))
             assert 81 == port.result()
         assert 81 == port_of(balancers["web"]), "the cache outlives the agent"

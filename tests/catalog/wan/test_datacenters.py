@@ -249,6 +249,7 @@ async def test_the_wan_pool_has_its_own_keys(agents, until, crash):
         await one.ask(ChangeKeyring())
 
 
+@pytest.mark.usefixtures("loopback_addresses")
 async def test_wan_traffic_leaves_from_the_wan_address(agents):
     """Streams and requests use the same source as datagrams, so firewalls can identify them."""
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.2.1")

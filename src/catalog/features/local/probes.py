@@ -32,7 +32,7 @@ from catalog.features.services.credentials import public_url
 from catalog.limits import OUTPUT_CHARS_MAX
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
-from quorumkit.system import IS_WINDOWS, end_process_group
+from quorumkit.system import IS_WINDOWS, describe_errno, end_process_group
 
 if TYPE_CHECKING:
     import httpx
@@ -178,7 +178,7 @@ def _reason(error: BaseException) -> str:
     text = str(error) or type(error).__name__
     for _ in range(CAUSES_MAX):
         if isinstance(error, ConnectionError) and error.errno:
-            return f"{text} ({os.strerror(error.errno)})"
+            return f"{text} ({describe_errno(error.errno)})"
         error = first_error(error.__cause__ or error.__context__ or error)
     return text
 

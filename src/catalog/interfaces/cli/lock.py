@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import socket
 import subprocess
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -32,11 +31,11 @@ from catalog.interfaces.exit_status import (
     Failure,
 )
 from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS, end_process_group
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
 
 END_SECONDS: Final = 5.0
 """The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, *RELOAD_SIGNALS)
+SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS)
 FIRST_SECONDS: Final = 2.0
 """The shortest timeout: enough to create a session and make one attempt."""
 SWITCHES: Final = ("--pass-stdin", "--json", "--help", "-h")

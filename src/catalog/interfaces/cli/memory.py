@@ -8,12 +8,12 @@ to that program.
 
 from __future__ import annotations
 
-import ctypes
 import gc
-from collections.abc import Callable
 from typing import Final
 
 import trio
+
+from quorumkit.system import trim_memory
 
 PAUSE_SECONDS: Final = 10.0
 YOUNG_OBJECTS_MAX: Final = 10_000
@@ -30,19 +30,4 @@ async def keep_trimming() -> None:
     """Return free memory every ten seconds until cancelled; each time takes some milliseconds."""
     while True:
         await trio.sleep(PAUSE_SECONDS)
-        trim()
-
-
-def trim() -> bool:
-    """Return free memory; true if there was any. Only the GNU C library can do this."""
-    malloc_trim = _malloc_trim()
-    return malloc_trim is not None and bool(malloc_trim(0))
-
-
-def _malloc_trim() -> Callable[[int], int] | None:
-    """Return the function malloc_trim(3) of the C library if it has one."""
-    try:
-        function: Callable[[int], int] = ctypes.CDLL(None).malloc_trim
-    except (AttributeError, OSError, TypeError):  # another C library, or another system
-        return None
-    return function
+        trim_memory()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import signal
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -42,7 +41,7 @@ from catalog.interfaces.http import has_http
 from quorum.errors import QuorumError
 from quorumkit.addresses import parse_address
 from quorumkit.errors import first_error
-from quorumkit.system import RELOAD_SIGNALS
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
 from rumor.errors import RumorError
 
 DEV_HTTP = "127.0.0.1:8500"
@@ -183,8 +182,7 @@ class Run:
 
     async def serve(self) -> None:
         """Run until a signal, then leave or stop; a second signal ends it at once."""
-        numbers = (signal.SIGINT, signal.SIGTERM, *RELOAD_SIGNALS)
-        with trio.open_signal_receiver(*numbers) as signals:
+        with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._handle_signals, signals, nursery.cancel_scope)
                 reload = None if self.path is None else self._reload

@@ -197,7 +197,7 @@ def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, 
 async def _hand_over(value: dict[str, Any], line: str) -> None:
     """Run a shell command with a value on its standard input, and wait until it exits."""
     data = json.dumps(value, ensure_ascii=False).encode() + b"\n"
-    done = await trio.run_process(["/bin/sh", "-c", line], stdin=data, check=False)
+    done = await trio.run_process(line, shell=True, stdin=data, check=False)  # noqa: S604
     if done.returncode:
         raise Failure(f"the command of --exec ended with status {done.returncode}")
 

@@ -12,7 +12,7 @@ import catalog
 from catalog.cluster.requests import AgentInfo, Info
 from catalog.interfaces.demo.processes import Child, ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, ServerState
-from catalog.interfaces.demo.site import HOST, Site, free_port
+from catalog.interfaces.demo.site import Site, free_address
 from catalog.interfaces.exit_status import NO_START
 from catalog.interfaces.http import has_http
 from quorumkit.errors import first_error
@@ -181,18 +181,17 @@ class Cluster:
         for number in range(1, self.size + 2):
             server = number <= self.size
             name = f"s{number}" if server else "edge"
-            host = HOST if self.site is None else self.site.host(number)
-            address = f"{host}:{free_port(host)}"
+            address = free_address()
             arguments = ["agent", "--name", name, "--bind", address, *joins]
             arguments += ["--cluster", self.name]
             joins += ["--join", address]
             if self.site is not None:
-                arguments += await self.site.flags(number, server=server)
+                arguments += await self.site.flags(server=server)
                 name = f"{name}.{self.site.name}"
             if server:
                 arguments += ["--server", "--bootstrap-expect", str(self.size)]
                 arguments += ["--data-dir", str(self.supervisor.directory / name)]
-                http = f"{host}:{free_port(host)}" if has_http() else ""
+                http = free_address() if has_http() else ""
                 arguments += ["--http", http, "--ui"] if http else []
                 self.servers[name] = AgentProcess(name, address, tuple(arguments), http=http)
             else:

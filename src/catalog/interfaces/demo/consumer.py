@@ -77,8 +77,8 @@ def providers(balancer: Balancer) -> dict[str, Any]:
     }
 
 
-async def consume(agent: str, host: str) -> None:
-    """Work until killed; `host` is the source address of the calls."""
+async def consume(agent: str) -> None:
+    """Work until killed."""
     counts = Counts()
 
     async def work(tasks: Iterator[tuple[str, dict[str, Any]]]) -> None:
@@ -89,7 +89,7 @@ async def consume(agent: str, host: str) -> None:
     tasks = itertools.cycle([(text, dict[str, Any](count_words(text))) for text in texts()])
     config = BalancerConfig(policy="round_robin", wait=CALL_TIMEOUT_SECONDS)
     balancers = Balancers(agent, config=config)
-    transport = AsyncTransport(balancers, local_address=host)
+    transport = AsyncTransport(balancers)
     async with (
         httpx.AsyncClient(transport=transport, timeout=CALL_TIMEOUT_SECONDS) as http,
         trio.open_nursery() as nursery,
@@ -108,9 +108,8 @@ def main() -> None:
         prog="python -m catalog.interfaces.demo.consumer", description=__doc__
     )
     parser.add_argument("--agent", required=True)
-    parser.add_argument("--host", default="127.0.0.1", help="the source address of its calls")
     options = parser.parse_args()
-    trio.run(consume, options.agent, options.host)
+    trio.run(consume, options.agent)
 
 
 if __name__ == "__main__":

@@ -16,8 +16,6 @@ from catalog.interfaces.demo.verify import count_lost
 from catalog.wan.requests import Datacenters
 
 LOOK_SECONDS = 0.1
-PROVIDER_HOST = 100
-"""Providers get the host numbers after this one."""
 
 
 @define(eq=False)
@@ -29,6 +27,8 @@ class Datacenter:
     ledger: Ledger = field(factory=Ledger)
     writers: list[Writer] = field(factory=list)
     providers: dict[str, Child] = field(factory=dict)
+    _addresses: dict[str, tuple[str, str]] = field(factory=dict)
+    """The local and the public address of each provider, which it keeps when it restarts."""
 
     @property
     def name(self) -> str:
@@ -48,7 +48,9 @@ class Datacenter:
     async def offer(self, number: int) -> None:
         """Start or restart a provider."""
         name = f"words-{number}.{self.name}"
-        bind, advertise = await self.site.publish(PROVIDER_HOST + number)
+        if name not in self._addresses:  # the consumer is in the first data centre
+            self._addresses[name] = await self.site.publish(callers=1)
+        bind, advertise = self._addresses[name]
         self.providers[name] = self.cluster.supervisor.start(
             name,
             "catalog.interfaces.demo.provider",
@@ -97,7 +99,7 @@ async def start_datacenters(
     """Start the data centres. All of them join through one address of the first."""
     started: list[Datacenter] = []
     for number in range(1, count + 1):
-        join = relay.gates[started[0].site.host(1)].address if started else None
+        join = started[0].site.servers[0] if started else None
         site = Site(number, relay, join)
         cluster = Cluster(supervisor, scene, size, site)
         await cluster.start()

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 from contextlib import AsyncExitStack, suppress
 from functools import partial
+from itertools import permutations
 
 import trio
 from attrs import define, field
@@ -14,7 +15,7 @@ import catalog
 from catalog.interfaces.demo.processes import Supervisor
 from catalog.interfaces.demo.relay import Link, Relay
 from catalog.interfaces.demo.scene import Scene
-from catalog.interfaces.demo.site import free_port
+from catalog.interfaces.demo.site import free_address
 
 SIDES = {"west": ("west-1", "west-2"), "east": ("east-1", "east-2")}
 STEP_SECONDS = 60.0
@@ -65,13 +66,12 @@ class PartitionStory:
                 scene.tell(f"web: {', '.join(sorted(self._instances))}")
 
     async def _start(self, stack: AsyncExitStack) -> None:
-        relay = Relay(self.nursery, dict.fromkeys((("west", "east"), ("east", "west")), self._link))
+        relay = Relay(self.nursery, dict.fromkeys(permutations(SIDES, 2), self._link))
         cluster, addresses, joins = f"demo-{os.getpid()}", dict[str, str](), list[str]()
-        for side, names in SIDES.items():
-            for name in names:
-                host = f"127.0.9.{len(addresses) + 1}"
-                bind = addresses[name] = f"{host}:{free_port(host)}"
-                public = await relay.publish(side, bind)
+        for side, other in permutations(SIDES, 2):
+            for name in SIDES[side]:
+                bind = addresses[name] = free_address()
+                public = await relay.publish(side, bind, callers=other)
                 self.supervisor.start(
                     *(name, "catalog", "agent", "--serverless", f"--name={name}", *joins[:1]),
                     *(f"--cluster={cluster}", f"--bind={bind}", f"--advertise={public}"),

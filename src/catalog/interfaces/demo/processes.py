@@ -8,13 +8,12 @@ children, and only before it has reaped them, so their process IDs cannot have b
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import trio
@@ -46,8 +45,6 @@ class Child:
     process: subprocess.Popen[bytes]
     log: Path
     """The file that receives its standard error."""
-    output: int | None = None
-    """The reading end of its standard output, until `lines` takes it."""
     killed: bool = False
 
     @property
@@ -71,16 +68,13 @@ class Child:
 
     async def lines(self) -> AsyncIterator[bytes]:
         """Yield what it prints, line by line, until it closes its output."""
-        assert self.output is not None, "not started with piped=True, or read already"
-        descriptor, self.output = self.output, None
-        pending = b""
-        async with trio.lowlevel.FdStream(descriptor) as stream:
-            async for chunk in stream:
-                *whole, pending = (pending + chunk).split(b"\n")
-                for line in whole:
-                    yield line
-                if len(pending) > LINE_BYTES_MAX:
-                    raise ValueError(f"{self.name} printed a line above {LINE_BYTES_MAX} bytes")
+        assert self.process.stdout is not None, "not started with piped=True"
+        read = partial(self.process.stdout.readline, LINE_BYTES_MAX)
+        while line := await trio.to_thread.run_sync(read, abandon_on_cancel=True):
+            if len(line) == LINE_BYTES_MAX:
+                raise ValueError(f"{self.name} printed a line above {LINE_BYTES_MAX} bytes")
+            if line.endswith(b"\n"):  # else the process was killed in the middle of it
+                yield line.rstrip(b"\r\n")
 
 
 @define
@@ -109,36 +103,24 @@ class Supervisor:
         return cls(keep.resolve(), keep=True)
 
     def start(self, name: str, module: str, *arguments: str, piped: bool = False) -> Child:
-        """Start `python -m module arguments...` from the main thread; see `exit_with_parent`."""
-        reading = writing = None
-        if piped:
-            reading, writing = os.pipe()
+        """Start `python -m module arguments...`; with `piped`, `Child.lines` has its output."""
         command = [
             sys.executable,
             "-P",  # files in the current directory must not replace installed modules
             "-m",
             "catalog.interfaces.demo.exit_with_parent",
-            str(os.getpid()),
             module,
         ]
         log = self.directory / f"{name}.log"
-        try:
-            with log.open("ab") as errors:
-                process = subprocess.Popen(  # noqa: S603 - our own modules
-                    [*command, *arguments],
-                    stdin=subprocess.DEVNULL,
-                    stdout=errors if writing is None else writing,
-                    stderr=errors,
-                    start_new_session=True,
-                )
-        except BaseException:
-            if reading is not None:
-                os.close(reading)
-            raise
-        finally:
-            if writing is not None:
-                os.close(writing)
-        child = Child(name, process, log, reading)
+        with log.open("ab") as errors:
+            process = subprocess.Popen(  # noqa: S603 - our own modules
+                [*command, *arguments],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE if piped else errors,
+                stderr=errors,
+                start_new_session=True,
+            )
+        child = Child(name, process, log)
         self.children.append(child)
         return child
 
@@ -156,16 +138,8 @@ class Supervisor:
             child.killed = True
             child.process.kill()  # does nothing to one that was waited for
         for child in self.children:
-            child.process.wait()
-            if child.output is not None:
-                os.close(child.output)
-                child.output = None
+            with child.process:  # closes its pipes
+                child.process.wait()
         self.children.clear()
         if not self.keep:
             shutil.rmtree(self.directory, ignore_errors=True)
-
-
-SIGNALS = tuple(
-    getattr(signal, name) for name in ("SIGINT", "SIGTERM", "SIGHUP") if hasattr(signal, name)
-)
-"""The signals that make the demo clean up and exit."""

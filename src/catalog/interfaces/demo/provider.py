@@ -14,6 +14,7 @@ import re
 import threading
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 from typing import Any
 
 import trio
@@ -87,6 +88,10 @@ class WordServer(ThreadingHTTPServer):
         super().__init__(bind, WordHandler)
         self.name = name
         self.answered = 0
+
+    def server_bind(self) -> None:
+        """Bind without looking up the machine's name, which can take half a minute on macOS."""
+        TCPServer.server_bind(self)
 
     @property
     def address(self) -> Address:

@@ -1,10 +1,13 @@
 """A user-space relay that simulates the WAN between the demo's data centres.
 
 Each server has a gate: the relay address at which other data centres reach it (its
-`advertise_wan`). The gate identifies a packet's receiver, and the source host identifies its
-sender. The packet crosses the link between their data centres and leaves from the sender's gate, so
-replies take the same path back. Datagrams are delayed or dropped individually. Lost data of a
-connection is retransmitted and delays the data after it, as in TCP.
+`advertise_wan`). The gate identifies a datagram's receiver, and the source port identifies its
+sender. The datagram crosses the link between their data centres and leaves from the sender's gate,
+so replies take the same path back. Datagrams are delayed or dropped individually.
+
+A connection does not show its sender: its port is arbitrary, and all processes have the address
+127.0.0.1, because macOS has no other one. So all connections to a gate cross the same link. Their
+lost data is retransmitted and delays the data after it, as in TCP.
 """
 
 from __future__ import annotations
@@ -62,12 +65,14 @@ class Gate:
     """The public address of one server, and counters of its WAN traffic."""
 
     datacenter: str
+    callers: str
+    """The data centre that connections are taken to come from."""
     port: SocketPort
     server: Address
     connections: int = 0
     """The number of open connections to the server."""
     packets: int = 0
-    """The number of datagrams and stream chunks."""
+    """The number of datagrams that it sent, and of chunks on the connections to it."""
     traffic: int = 0
     """Bytes in them, without the headers of IP, UDP and TCP."""
 
@@ -76,9 +81,9 @@ class Gate:
         """The address that other data centres use."""
         return format_address(self.port.address)
 
-    def count(self, receiver: Gate, data: bytes) -> None:
-        """Note what the server sends, if it leaves the data centre."""
-        if receiver.datacenter != self.datacenter:
+    def count(self, other: str, data: bytes) -> None:
+        """Note what the server exchanges with a data centre, unless that is its own."""
+        if other != self.datacenter:
             self.packets += 1
             self.traffic += len(data)
 
@@ -90,31 +95,20 @@ class Relay:
     nursery: trio.Nursery
     links: Mapping[tuple[str, str], Link]
     """The links by source and destination data centre."""
-    gates: dict[str, Gate] = field(factory=dict)
-    """The gates by their server's own host."""
+    gates: dict[Address, Gate] = field(factory=dict)
+    """The gates by their server's own address."""
     _in_transit: int = 0
     """The number of datagrams that have not arrived yet."""
 
-    async def publish(self, datacenter: str, address: str) -> str:
-        """Return a public address that the relay forwards to the server's own.
-
-        A host keeps its gate: a server that restarts at another port is reached as before.
-
-        Raises:
-            OSError: this system has no such addresses on its loopback interface.
-
-        """
-        host, number = parse_address(address)
-        gate = self.gates.get(host)
-        if gate is None:
-            port = await open_sockets((host.replace("127.0.", "127.1.", 1), 0))
-            gate = self.gates[host] = Gate(datacenter, port, (host, number))
-            self.nursery.start_soon(self._serve, gate)
-        gate.server = (host, number)
+    async def publish(self, datacenter: str, address: str, *, callers: str) -> str:
+        """Return a public address that the relay forwards to the server's own; see `Gate`."""
+        server = host, _ = parse_address(address)
+        gate = self.gates[server] = Gate(datacenter, callers, await open_sockets((host, 0)), server)
+        self.nursery.start_soon(self._serve, gate)
         return gate.address
 
-    def _link(self, sender: Gate, receiver: Gate) -> Link:
-        return self.links.get((sender.datacenter, receiver.datacenter), INSIDE)
+    def _link(self, source: str, destination: str) -> Link:
+        return self.links.get((source, destination), INSIDE)
 
     async def _serve(self, gate: Gate) -> None:
         try:
@@ -130,13 +124,13 @@ class Relay:
         while True:
             await gate.port.wait_readable()
             with suppress(trio.WouldBlock):
-                data, (host, _) = gate.port.receive_nowait()
-                if host in self.gates:
-                    self._send(self.gates[host], gate, data)
+                data, source = gate.port.receive_nowait()
+                if source in self.gates:
+                    self._send(self.gates[source], gate, data)
 
     def _send(self, sender: Gate, receiver: Gate, data: bytes) -> None:
-        sender.count(receiver, data)
-        link = self._link(sender, receiver)
+        sender.count(receiver.datacenter, data)
+        link = self._link(sender.datacenter, receiver.datacenter)
         if link.passes() and self._in_transit < DATAGRAMS_MAX:
             self._in_transit += 1
             self.nursery.start_soon(self._deliver, sender, receiver, data, link.latency())
@@ -148,29 +142,29 @@ class Relay:
 
     # Connections.
 
-    async def _accept(self, receiver: Gate, stream: trio.SocketStream) -> None:
+    async def _accept(self, gate: Gate, stream: trio.SocketStream) -> None:
         """Carry one connection until either end closes it."""
-        receiver.connections += 1
+        gate.connections += 1
         try:
             async with stream:
-                host, _ = stream.socket.getpeername()
-                if host in self.gates and receiver.connections <= CONNECTIONS_MAX:
-                    await self._connect(self.gates[host], receiver, stream)
+                if gate.connections <= CONNECTIONS_MAX:
+                    await self._connect(gate, stream)
         except* (OSError, trio.BrokenResourceError):
             pass  # one end is gone, and the other learns it as we close
         finally:
-            receiver.connections -= 1
+            gate.connections -= 1
 
-    async def _connect(self, sender: Gate, receiver: Gate, stream: trio.SocketStream) -> None:
-        there, back = self._link(sender, receiver), self._link(receiver, sender)
+    async def _connect(self, gate: Gate, stream: trio.SocketStream) -> None:
+        there = self._link(gate.callers, gate.datacenter)
+        back = self._link(gate.datacenter, gate.callers)
         for link in (there, back):  # simulate the handshake's round trip
             await _wait_passage(link)
             await trio.sleep(link.latency())
-        host, _ = sender.port.address
-        onward = await trio.open_tcp_stream(*receiver.server, local_address=host)
+        count = partial(gate.count, gate.callers)
+        onward = await trio.open_tcp_stream(*gate.server)
         async with onward, trio.open_nursery() as nursery:
-            nursery.start_soon(_carry, stream, onward, there, partial(sender.count, receiver))
-            nursery.start_soon(_carry, onward, stream, back, partial(receiver.count, sender))
+            nursery.start_soon(_carry, stream, onward, there, count)
+            nursery.start_soon(_carry, onward, stream, back, count)
 
 
 async def _carry(

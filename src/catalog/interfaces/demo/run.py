@@ -21,12 +21,13 @@ import catalog
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.display import Lines, choose, showing
 from catalog.interfaces.demo.partition_story import PartitionStory
-from catalog.interfaces.demo.processes import SIGNALS, ChildDied, Supervisor
+from catalog.interfaces.demo.processes import ChildDied, Supervisor
 from catalog.interfaces.demo.scene import Scene, Summary
 from catalog.interfaces.demo.story import Story
 from catalog.interfaces.demo.wan_story import WanStory
 from catalog.interfaces.exit_status import DONE, FAILED, Failure, sentence
 from quorumkit.errors import first_error
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS
 
 REST_SECONDS = 360.0
 """The time limit for the whole demo, excluding the load phase. It suffices for a busy machine."""
@@ -62,7 +63,7 @@ async def _main(options: Options) -> int:
     scene = Scene()
     display = Lines() if options.partition and not options.json else choose(quiet=options.json)
     interruption: signal.Signals | None = None
-    with trio.open_signal_receiver(*SIGNALS) as signals:
+    with trio.open_signal_receiver(*STOP_SIGNALS, *RELOAD_SIGNALS) as signals:
         try:
             supervisor = Supervisor.open(options.keep)
         except (OSError, ValueError) as error:

@@ -1,21 +1,23 @@
-"""Assigns loopback addresses to the demo's processes and data centres."""
+"""Assigns ports to the demo's processes. All of them use 127.0.0.1, which every system has."""
 
 from __future__ import annotations
 
 import secrets
 import socket
 
-from attrs import frozen
+from attrs import define, field
 
 from catalog.interfaces.demo.relay import Relay
 
 HOST = "127.0.0.1"
 PORTS = range(20_000, 30_000)
 """A range below the ephemeral ports, so that outgoing connections cannot take them."""
+_GIVEN: set[int] = set()
+"""A port stays free until its process has started, and must not be given to another meanwhile."""
 
 
-def free_port(host: str = HOST) -> int:
-    """Return a port that is free at this moment, for TCP and for UDP."""
+def free_port() -> int:
+    """Return a new port that is free at this moment, for TCP and for UDP."""
     while True:
         port = secrets.choice(PORTS)
         with (
@@ -23,42 +25,48 @@ def free_port(host: str = HOST) -> int:
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as datagrams,
         ):
             try:
-                stream.bind((host, port))
-                datagrams.bind((host, port))
+                stream.bind((HOST, port))
+                datagrams.bind((HOST, port))
             except OSError:
                 continue
+        if port not in _GIVEN:
+            _GIVEN.add(port)
             return port
 
 
-@frozen
+def free_address() -> str:
+    """Return an address with a `free_port`."""
+    return f"{HOST}:{free_port()}"
+
+
+@define
 class Site:
-    """The loopback address range and the WAN relay of one data centre."""
+    """The addresses of one data centre at the WAN relay."""
 
     number: int
     relay: Relay
     join: str | None = None
     """The WAN address of a server in another data centre."""
+    servers: list[str] = field(factory=list)
+    """The public addresses of its servers."""
 
     @property
     def name(self) -> str:
         """The name of the data centre."""
         return f"dc{self.number}"
 
-    def host(self, number: int) -> str:
-        """Return a host address in this data centre, by which the relay identifies a process."""
-        return f"127.0.{self.number}.{number}"
+    async def publish(self, *, callers: int) -> tuple[str, str]:
+        """Return a free local address, and the public one for the data centre number `callers`."""
+        address = free_address()
+        return address, await self.relay.publish(self.name, address, callers=f"dc{callers}")
 
-    async def publish(self, number: int) -> tuple[str, str]:
-        """Return a free local address, and the public address that the relay forwards to it."""
-        host = self.host(number)
-        address = f"{host}:{free_port(host)}"
-        return address, await self.relay.publish(self.name, address)
-
-    async def flags(self, number: int, *, server: bool) -> list[str]:
+    async def flags(self, *, server: bool) -> list[str]:
         """Return the command-line flags for an agent in this data centre."""
         flags = ["--datacenter", self.name]
         if server:
-            bind, advertise = await self.publish(number)
+            neighbour = 2 if self.number == 1 else self.number - 1
+            bind, advertise = await self.publish(callers=neighbour)
+            self.servers.append(advertise)
             flags += ["--bind-wan", bind, "--advertise-wan", advertise]
             if self.join is not None:
                 flags += ["--retry-join-wan", self.join]

@@ -36,8 +36,6 @@ WRITERS = 3
 """Writers in each data centre."""
 PROVIDERS = 2
 """Providers in each data centre."""
-CONSUMER_HOST = 200
-"""The consumer's host number in the first data centre."""
 CALLS = 20
 """Calls that must succeed after the failover, and again after the partition."""
 SAMPLE = 20
@@ -122,10 +120,8 @@ class WanStory:
         for place in self.places:
             for number in range(1, PROVIDERS + 1):
                 await place.offer(number)
-        await here.site.publish(CONSUMER_HOST)
-        host = here.site.host(CONSUMER_HOST)
         self.monitor = ConsumerMonitor(scene.consumer)
-        self.monitor.start(self.supervisor, self.nursery, "--agent", here.address, "--host", host)
+        self.monitor.start(self.supervisor, self.nursery, "--agent", here.address)
         with trio.move_on_after(START_SECONDS):
             for place in self.places:
                 await place.wait_offered()

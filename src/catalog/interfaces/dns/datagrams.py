@@ -2,11 +2,13 @@
 
 A socket that listens on all addresses of a machine sends from the one that the route suggests.
 Clients ignore a response from another address than the one that they asked. So the socket reports
-the address of each query, and the response is sent from there (RFC 3542, section 4).
+the address of each query, and the response is sent from there (RFC 3542, section 4). This is
+done only on Linux.
 """
 
 from __future__ import annotations
 
+import logging
 import socket
 import struct
 from typing import Any, Final, NamedTuple
@@ -15,10 +17,11 @@ import trio
 
 from quorumkit.addresses import Address
 from quorumkit.listeners import ANY_IPV6
+from quorumkit.system import IP_PKTINFO, open_socket
+
+log = logging.getLogger("catalog")
 
 ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 - compared with
-IP_PKTINFO: Final = getattr(socket, "IP_PKTINFO", 8)
-"""Linux' number, which Python 3.11 does not name."""
 INFO_IPV4: Final = struct.Struct("=I4s4s")
 """Interface, local address, and destination."""
 INFO_IPV6: Final = struct.Struct("=16sI")
@@ -43,19 +46,25 @@ class DatagramSocket:
     def __init__(self, bound: socket.socket, *, anywhere: bool) -> None:
         self._socket = bound
         self._anywhere = anywhere
-        """True if it listens on all addresses of the machine."""
+        """True if it listens on all addresses of the machine, and learns which one was asked."""
 
     @classmethod
     async def open(cls, address: Address) -> DatagramSocket:
         """Bind a socket; raise `OSError` if that is not possible."""
         host, port = address
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        bound = socket.socket(family, socket.SOCK_DGRAM)
+        bound = open_socket(family, socket.SOCK_DGRAM)
         anywhere = host in (ANY_IPV4, ANY_IPV6)
         try:
-            if anywhere and family == socket.AF_INET6:
+            if anywhere and IP_PKTINFO is None:
+                anywhere = False
+                log.warning(
+                    "dns listens on all addresses, but this system may respond from another one "
+                    "than a client asked, and the client ignores that; if so, name one address"
+                )
+            elif anywhere and family == socket.AF_INET6:
                 bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-            elif anywhere:
+            elif anywhere and IP_PKTINFO is not None:
                 bound.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, 1)
             bound.setblocking(False)
             found = await trio.socket.getaddrinfo(

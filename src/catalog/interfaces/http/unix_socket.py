@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from errno import ECONNREFUSED
@@ -13,6 +12,7 @@ import trio
 
 from catalog.interfaces.http.settings import HttpSettings
 from quorumkit.listeners import BACKLOG
+from quorumkit.system import open_unix_socket
 
 
 @contextmanager
@@ -20,13 +20,14 @@ def open_unix_listener(path: Path, settings: HttpSettings) -> Iterator[trio.Sock
     """Listen during the block. A socket that a stopped process left behind is replaced.
 
     Raises:
-        OSError: the path is in use, or this process may not give the file to that owner.
+        OSError: the path is in use or too long, this process may not give the file to that owner,
+            or the system has no Unix sockets.
         LookupError: the user or the group does not exist.
 
     """
     if _is_abandoned(path):
         path.unlink()
-    with socket.socket(socket.AF_UNIX) as listening:
+    with open_unix_socket() as listening:
         listening.bind(str(path))
         try:
             # No client can connect before `listen`, so none slips in with the wrong permissions.
@@ -46,6 +47,6 @@ def _name_or_number(text: str) -> str | int:
 
 
 def _is_abandoned(path: Path) -> bool:
-    with socket.socket(socket.AF_UNIX) as probe:
+    with open_unix_socket() as probe:
         probe.settimeout(0)
         return path.is_socket() and probe.connect_ex(str(path)) == ECONNREFUSED

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import ctypes
+import platform
 
 import trio
 
 from catalog.interfaces.cli import memory
+from quorumkit.system import trim_memory
 
 
 async def test_free_memory_is_returned_periodically(monkeypatch, autojump_clock):
     """The task continues for as long as the program runs."""
     given: list[float] = []
-    monkeypatch.setattr(memory, "trim", lambda: given.append(trio.current_time()))
+    monkeypatch.setattr(memory, "trim_memory", lambda: given.append(trio.current_time()))
     begun = trio.current_time()
     with trio.move_on_after(3.5 * memory.PAUSE_SECONDS):
         await memory.keep_trimming()
@@ -26,11 +28,11 @@ def test_freed_memory_is_returned():
     pieces = [bytes(100_000) for _ in range(200)]
     last = bytes(100_000)  # else the end of the heap shrinks by itself
     del pieces
-    assert memory.trim() is (memory._malloc_trim() is not None)
+    assert trim_memory() is (platform.libc_ver()[0] == "glibc")
     assert 100_000 == len(last)
 
 
 def test_a_c_library_without_malloc_trim_is_tolerated(monkeypatch):
     """Only glibc has this function."""
     monkeypatch.setattr(ctypes, "CDLL", lambda _: object())
-    assert memory.trim() is False
+    assert trim_memory() is False

@@ -21,12 +21,22 @@ pytestmark = [
 
 LIMIT_SECONDS = 420
 """The timeout of one run, which is generous enough for a busy machine."""
+LIKE_MACOS = """
+import errno, sys
+def refuse_other_addresses(event, arguments):
+    if event == "socket.bind" and arguments[1][0] != "127.0.0.1":
+        raise OSError(errno.EADDRNOTAVAIL, "only 127.0.0.1 is configured")
+sys.addaudithook(refuse_other_addresses)
+"""
 
 
 @pytest.fixture
-def environment(tmp_path: Path) -> Mapping[str, str]:
-    """An environment with a private temporary directory, so that leftover files show."""
-    return os.environ | {"TMPDIR": str(tmp_path), "PYTHONWARNINGS": "error"}
+def environment(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, str]:
+    """An environment with one loopback address, and a private directory for leftover files."""
+    modules = tmp_path_factory.mktemp("modules")
+    (modules / "sitecustomize.py").write_text(LIKE_MACOS)
+    private = {"TMPDIR": str(tmp_path), "PYTHONPATH": str(modules)}
+    return os.environ | private | {"PYTHONWARNINGS": "error"}
 
 
 @pytest.fixture
@@ -44,13 +54,14 @@ def demo(*flags: str) -> list[str]:
     return [sys.executable, "-m", "catalog", "demo", *flags]
 
 
-def children_of(demo: int) -> dict[int, str]:
-    """Return the processes that a demo started and that still run: command lines by id."""
+def children_of(directory: Path) -> dict[int, str]:
+    """Return the processes of the demo with this temporary directory: command lines by ID."""
     found = {}
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
             line = path.read_text().replace("\0", " ")
-            if f"catalog.interfaces.demo.exit_with_parent {demo} " in line:
+            variables = path.with_name("environ").read_bytes().split(b"\0")
+            if "exit_with_parent" in line and b"TMPDIR=" + bytes(directory) in variables:
                 found[int(path.parent.name)] = line
     return found
 
@@ -82,7 +93,7 @@ def summary_of(
         assert summary["consumer_calls"] > 0
         assert summary["failed_calls"] == 0
         assert list(tmp_path.iterdir()) == []
-        assert children_of(process.pid) == {}
+        assert children_of(tmp_path) == {}
         return summary
 
     return summary_of
@@ -136,14 +147,14 @@ def test_an_interrupted_demo_leaves_nothing(
     for line in process.stdout:
         if " leads" in line:
             break
-    assert len(children_of(process.pid)) >= 4
+    assert len(children_of(tmp_path)) >= 4
     process.send_signal(number)
     rest, _ = process.communicate(timeout=LIMIT_SECONDS)
 
     assert process.returncode == 128 + number
     assert f"interrupted by {number.name}" in rest
     assert list(tmp_path.iterdir()) == []
-    assert children_of(process.pid) == {}
+    assert children_of(tmp_path) == {}
 
 
 @pytest.mark.long
@@ -161,14 +172,14 @@ def test_a_server_that_dies_early_ends_the_demo_and_leaves_nothing(
     for line in process.stdout:
         if "leads, in term" in line:
             break
-    [victim] = [pid for pid, line in children_of(process.pid).items() if "--name s2 " in line]
+    [victim] = [pid for pid, line in children_of(tmp_path).items() if "--name s2 " in line]
     os.kill(victim, signal.SIGKILL)
     rest, _ = process.communicate(timeout=LIMIT_SECONDS)
 
     assert process.returncode == 1
     assert "FAILED: s2 ended by itself" in rest
     assert list(tmp_path.iterdir()) == []
-    assert children_of(process.pid) == {}
+    assert children_of(tmp_path) == {}
 
 
 @pytest.mark.long

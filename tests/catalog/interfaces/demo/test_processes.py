@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 import textwrap
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -15,15 +13,6 @@ import pytest
 import trio
 
 from catalog.interfaces.demo.processes import ChildDied, Supervisor
-
-
-def runs(process_id: int) -> bool:
-    """Return whether a process with this ID exists and is not a zombie."""
-    try:
-        status = Path(f"/proc/{process_id}/stat").read_text()
-    except OSError:
-        return False
-    return status.rpartition(")")[2].split()[0] != "Z"
 
 
 @pytest.fixture
@@ -37,7 +26,7 @@ def supervisor() -> Iterator[Supervisor]:
 @pytest.fixture
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], str]:
     """Make a module that children can run out of a few lines."""
-    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
 
     def module(text: str) -> str:
         (tmp_path / "lines.py").write_text(textwrap.dedent(text))
@@ -95,7 +84,7 @@ async def test_a_killed_child_does_not_end_the_watch(
     with trio.move_on_after(0.2) as scope:
         await supervisor.watch()
     assert scope.cancelled_caught
-    assert child.process.returncode == -signal.SIGKILL
+    assert not child.alive
 
 
 @pytest.mark.long
@@ -110,7 +99,7 @@ async def test_closing_ends_every_child_and_removes_the_directory(
     supervisor.close()
     supervisor.close()
 
-    assert not runs(child.process.pid)
+    assert not child.alive
     assert not supervisor.directory.exists()
 
 
@@ -127,46 +116,12 @@ def test_a_directory_to_keep_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-def test_a_child_dies_with_its_parent(module: Callable[[str], str]) -> None:
-    """This holds even if the parent is killed and cannot clean up."""
-    name = module("import os, time; print(os.getpid(), flush=True); time.sleep(60)")
-    parent = subprocess.Popen(
-        [sys.executable, "-c", PARENT, name], stdout=subprocess.PIPE, text=True
-    )
-    assert parent.stdout is not None
-    with parent:
-        child = int(parent.stdout.readline())
-        assert runs(child)
-        parent.kill()
-        parent.stdout.read()  # ends when the last holder of the pipe ends: the child
+def test_a_child_exits_when_its_pipe_from_the_parent_ends(module: Callable[[str], str]) -> None:
+    """The system ends that pipe also if the parent is killed and cannot clean up."""
+    name = module("import time; print('alive', flush=True); time.sleep(600)")
+    line = [sys.executable, "-m", "catalog.interfaces.demo.exit_with_parent", name]
+    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+        assert "alive\n" == child.stdout.readline()
+        child.communicate(timeout=60)
 
-    deadline = time.monotonic() + 20  # it closes its files a little before it is gone
-    while runs(child) and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert not runs(child)
-
-
-PARENT = """
-import os, subprocess, sys
-wrapper = "catalog.interfaces.demo.exit_with_parent"
-line = [sys.executable, "-m", wrapper, str(os.getpid()), sys.argv[1]]
-subprocess.Popen(line).wait()
-"""
-
-
-@pytest.mark.long
-def test_a_child_without_a_parent_exits_at_once(module: Callable[[str], str]) -> None:
-    """The parent may exit before the child starts to watch it."""
-    name = module("print('alive')")
-    line = [
-        sys.executable,
-        "-m",
-        "catalog.interfaces.demo.exit_with_parent",
-        str(os.getppid()),
-        name,
-    ]
-
-    done = subprocess.run(line, capture_output=True, check=False)
-
-    assert (-signal.SIGKILL, b"") == (done.returncode, done.stdout)
+    assert 1 == child.returncode

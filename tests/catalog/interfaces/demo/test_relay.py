@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator
 
 import pytest
@@ -10,10 +9,8 @@ import trio
 
 from catalog.config.addresses import parse_address
 from catalog.interfaces.demo.relay import Link, Relay
-from quorumkit.addresses import Address
+from quorumkit.addresses import Address, format_address
 from rumor.trio.ports import SocketPort, open_sockets
-
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs 127.0.2.1 on loopback")
 
 LIMIT_SECONDS = 20
 DELAY = 0.05
@@ -35,9 +32,9 @@ class Place:
             except trio.WouldBlock:
                 continue
 
-    async def dial(self, other: Place) -> trio.SocketStream:
-        """Connect to another place, from our own host."""
-        return await trio.open_tcp_stream(*other.gate, local_address=self.port.address[0])
+    async def dial(self) -> trio.SocketStream:
+        """Connect to it through its gate."""
+        return await trio.open_tcp_stream(*self.gate)
 
 
 @pytest.fixture
@@ -51,9 +48,9 @@ async def relay(nursery: trio.Nursery) -> Relay:
 async def places(relay: Relay) -> AsyncIterator[tuple[Place, Place]]:
     """One server in each data centre."""
     places = []
-    for datacenter, host in (("dc1", "127.0.1.1"), ("dc2", "127.0.2.1")):
-        port = await open_sockets((host, 0))
-        gate = await relay.publish(datacenter, f"{host}:{port.address[1]}")
+    for datacenter, other in (("dc1", "dc2"), ("dc2", "dc1")):
+        port = await open_sockets(("127.0.0.1", 0))
+        gate = await relay.publish(datacenter, format_address(port.address), callers=other)
         places.append(Place(port, gate))
     with trio.fail_after(LIMIT_SECONDS):
         yield places[0], places[1]
@@ -109,18 +106,16 @@ async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
     places: tuple[Place, Place],
 ) -> None:
     """The data exceeds the relay's buffer, flows both ways, and one end is half-closed."""
-    here, there = places
+    _, there = places
     text = bytes(range(256)) * 40_000
 
     async def echo() -> None:
         async with await there.port.listener.accept() as stream:
-            assert isinstance(stream, trio.SocketStream)
-            assert stream.socket.getpeername()[0] == here.gate[0]
             await stream.send_all(b"".join([chunk async for chunk in stream]))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(echo)
-        async with await here.dial(there) as stream:
+        async with await there.dial() as stream:
             await stream.send_all(text)
             await stream.send_eof()
             assert text == b"".join([chunk async for chunk in stream])
@@ -128,8 +123,8 @@ async def test_a_connection_arrives_whole_and_ends_as_it_was_ended(
 
 async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Place]) -> None:
     """Data that is sent during the cut arrives afterwards."""
-    here, there = places
-    async with await here.dial(there) as near, await there.port.listener.accept() as far:
+    _, there = places
+    async with await there.dial() as near, await there.port.listener.accept() as far:
         relay.links["dc1", "dc2"].cut = True
         await near.send_all(b"patience")
         with trio.move_on_after(4 * DELAY) as scope:
@@ -140,15 +135,11 @@ async def test_a_connection_survives_a_cut(relay: Relay, places: tuple[Place, Pl
         assert await far.receive_some() == b"patience"
 
 
-async def test_unknown_senders_and_stopped_servers_close_the_connection(
-    places: tuple[Place, Place],
-) -> None:
-    """Unknown senders are refused, and so are connections to a stopped server."""
-    here, there = places
-    async with await trio.open_tcp_stream(*there.gate, local_address="127.0.0.1") as stream:
-        assert await stream.receive_some() == b""
+async def test_a_stopped_server_closes_the_connection(places: tuple[Place, Place]) -> None:
+    """Its gate still accepts connections."""
+    _, there = places
     await there.port.listener.aclose()
-    async with await here.dial(there) as stream:
+    async with await there.dial() as stream:
         assert await stream.receive_some() == b""
 
 
@@ -161,24 +152,7 @@ async def test_what_leaves_a_data_centre_is_counted(
     here.port.send_nowait(b"12345", there.gate)
     here.port.send_nowait(b"inside", here.gate)
     await here.hear()
-    gates = relay.gates
+    near, far = relay.gates.values()
 
-    assert (1, 5) == (gates["127.0.1.1"].packets, gates["127.0.1.1"].traffic)
-    assert (0, 0) == (gates["127.0.2.1"].packets, gates["127.0.2.1"].traffic)
-
-
-async def test_a_server_that_starts_anew_keeps_its_gate(
-    relay: Relay, places: tuple[Place, Place]
-) -> None:
-    """The gate forwards to the server's new port."""
-    here, there = places
-    again = await open_sockets(("127.0.2.1", 0))
-    gate = await relay.publish("dc2", f"127.0.2.1:{again.address[1]}")
-    moved = Place(again, gate)
-
-    here.port.send_nowait(b"hello", there.gate)
-
-    assert there.gate == moved.gate
-    assert (b"hello", here.gate) == await moved.hear()
-    again.close()
-    await again.listener.aclose()
+    assert (1, 5) == (near.packets, near.traffic)
+    assert (0, 0) == (far.packets, far.traffic)

@@ -28,6 +28,7 @@ from catalog.interfaces.dns.server import serve_dns
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.store.write import Write
 from quorum import Config
+from quorumkit.system import IP_PKTINFO
 
 
 @pytest.fixture
@@ -308,6 +309,7 @@ async def test_a_client_always_gets_the_same_selection_of_a_large_service(agent,
 
 
 @pytest.mark.parametrize(("bind", "host"), [("[::]:0", "127.0.0.1"), ("0.0.0.0:0", "127.0.0.2")])
+@pytest.mark.skipif(IP_PKTINFO is None, reason="only Linux reports the address that was asked")
 async def test_a_response_comes_from_the_address_that_was_asked(agent, nursery, bind, host):
     """A client that uses a connected socket does not receive any other."""
     _, port = await nursery.start(partial(serve_dns, datacenter="dc1"), agent, bind)

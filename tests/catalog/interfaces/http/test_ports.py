@@ -99,9 +99,9 @@ async def test_https_can_require_client_certificates(nursery, tmp_path):
         ({"socket_user": str(os.getuid()), "socket_mode": "0666"}, 0o666),
     ],
 )
-async def test_a_unix_socket_has_its_mode(nursery, tmp_path, settings, mode):
+async def test_a_unix_socket_has_its_mode(nursery, socket_path, settings, mode):
     """Its clients may send any `Host`, because browsers cannot use it."""
-    path = tmp_path / "s"
+    path = socket_path
     bind = parse(["agent", "--http", f"unix://{path}"])["flags"].http
     await start(nursery, "127.0.0.1:0", bind, **settings)
 
@@ -117,9 +117,9 @@ async def test_a_unix_socket_has_its_mode(nursery, tmp_path, settings, mode):
         ({"tls_cert": "a", "tls_key": "b"}, "a, b"),
     ],
 )
-async def test_a_failed_start_leaves_no_socket(tmp_path, settings, reason):
+async def test_a_failed_start_leaves_no_socket(socket_path, settings, reason):
     """The error names the cause."""
-    path = tmp_path / "s"
+    path = socket_path
     with pytest.raises(StartError, match=reason):
         await serve_http(
             APP, f"unix://{path}", "https://127.0.0.1:0", settings=HttpSettings(**settings)
@@ -160,6 +160,7 @@ async def test_other_addresses_check_the_host_only_on_request(allowed, status):
     assert status == response.status_code
 
 
+@pytest.mark.usefixtures("loopback_addresses")
 async def test_reads_and_writes_have_separate_limits(nursery):
     """Clients are distinguished by address, and heartbeats pass the common limit."""
     port = await start(nursery, "127.0.0.1:0", read_rate_per_client=0.001, write_rate=0.001)

@@ -306,9 +306,9 @@ async def _entered(web: httpx.AsyncClient) -> httpx.AsyncClient:
     return web
 
 
-async def test_a_unix_socket_serves_the_same(agent, tmp_path):
+async def test_a_unix_socket_serves_the_same(agent, socket_path):
     """A file that a stopped process left behind is replaced, and the socket's is removed."""
-    path = tmp_path / "http.sock"
+    path = socket_path
     app = build_app(Site(agent, "n1", "dc1"))
     with socket.socket(socket.AF_UNIX) as old:
         old.bind(str(path))
