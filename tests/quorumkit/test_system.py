@@ -42,6 +42,8 @@ with tempfile.TemporaryDirectory() as data:
 
 def like_macos(monkeypatch, error: int | None = None) -> list[str]:
     """Return a list that gets the name of each sync from now on."""
+    if system.IS_WINDOWS:
+        pytest.skip("Windows cannot open a directory, so it cannot stand in for macOS")
     syncs = []
 
     def fcntl(_descriptor, command):

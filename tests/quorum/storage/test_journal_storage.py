@@ -24,6 +24,7 @@ from quorum.storage.journal_storage import PROBE_WRITES, SHORT_ENTRIES, JournalS
 from quorum.storage.worker_thread import WorkerThread
 from quorum.testing import FaultyDisk, PowerCut
 from quorum.testing.storages import entries, write
+from quorumkit import system
 
 MARK = SnapshotMark(2, 1, 10)
 
@@ -174,7 +175,7 @@ async def test_a_full_disk_says_so() -> None:
     await storage.load()
     disk.before = failing("write", 1, errno.ENOSPC)
     for _ in range(2):
-        with pytest.raises(StorageError, match=r"no space is left for /j.* Free some space"):
+        with pytest.raises(StorageError, match=r"no space is left for .j.* Free some space"):
             await storage.persist([write()])
     await storage.close()
 
@@ -194,7 +195,7 @@ async def test_a_snapshot_that_cannot_be_saved_is_all_that_is_lost(operation: st
     disk.remove(Path("/j/reserve"))  # with it a failed write would be repeated
     before = disk.names(Path("/j"))
     disk.before = failing(operation, at, errno.ENOSPC)
-    with pytest.raises(SnapshotFailed, match=r"at index 2 was not saved: no space is left \(/j\)"):
+    with pytest.raises(SnapshotFailed, match=r"at index 2 was not saved: no space is left \(.j\)"):
         await storage.save_snapshot(MARK, [b"a", b"b", b"c"])
     left = [name for name in disk.names(Path("/j")) if name not in before]
     assert (operation in ("create", "rename")) == bool(left)  # as far as the disk lets us
@@ -407,7 +408,7 @@ async def test_closing_does_not_wait_for_ever(
         await journal(Path("/j"), disk=disk).load()
     works.set()
 
-    assert "the disk of /j has not answered" in caplog.text
+    assert f"the disk of {Path('/j')} has not answered" in caplog.text
 
 
 async def test_a_directory_does_not_grow() -> None:
@@ -519,8 +520,8 @@ async def test_a_worker_returns_and_raises_what_its_job_does() -> None:
 
 def test_a_write_in_pieces_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write less than it was asked to; the file has all of it."""
-    whole = os.pwrite
-    monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: whole(fd, data[:3], offset))
+    whole = system.write_at
+    monkeypatch.setattr(system, "write_at", lambda fd, data, offset: whole(fd, data[:3], offset))
     file = RealDisk().create(tmp_path / "file")
     file.write_at(b"0123456789", 2)
     file.sync()
@@ -529,6 +530,7 @@ def test_a_write_in_pieces_is_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert (tmp_path / "file").read_bytes() == b"\0\0" + b"0123456789"
 
 
+@pytest.mark.skipif(system.IS_WINDOWS, reason="there files get the permissions of their folder")
 async def test_files_are_for_their_owner_only(tmp_path: Path) -> None:
     """Other users must not be able to read the commands."""
     storage = JournalStorage(tmp_path / "data", node="n1", cluster="test")

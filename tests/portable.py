@@ -1,0 +1,197 @@
+"""Whole programs on real sockets and disks, which must work on Linux, macOS and Windows.
+
+The README's test commands leave this file out, because other tests cover the same on Linux.
+`pytest @tests/portable.txt` runs it, together with the other tests that pass on Windows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import pkgutil
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from importlib import import_module
+
+import dns.message
+import dns.query
+import httpx
+import pytest
+import trio
+
+import catalog.testing
+import quorum.aio
+import quorum.blocking
+import quorum.testing
+import rumor.testing
+from benchmarks.cluster import free_ports
+from catalog import Status
+from catalog.features.local import probes
+from quorum import Config, JournalStorage, Members, TcpLinks, open_replica
+from quorum.batteries import Counter
+from quorumkit.system import IS_WINDOWS
+from rumor.trio.ports import open_sockets
+from tests.simulation.test_rumor_simulate import Presence, everybody_is_seen
+
+PATIENCE = 180
+"""Seconds for each step. Python starts slowly under Wine."""
+
+Start = Callable[..., subprocess.Popen[bytes]]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    """A function that runs a module as a program, which is killed after the test."""
+    with ExitStack() as stack:
+
+        def start(*arguments):
+            process = stack.enter_context(subprocess.Popen([sys.executable, "-m", *arguments]))
+            stack.callback(process.kill)
+            return process
+
+        yield start
+
+
+def run(*arguments):
+    """Run a module as a program until it ends."""
+    line = [sys.executable, "-m", *arguments]
+    return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)
+
+
+def addresses(count):
+    return [f"127.0.0.1:{port}" for port in free_ports(count)]
+
+
+@pytest.mark.parametrize("package", ["quorumkit", "quorum", "rumor", "catalog"])
+def test_all_modules_import(package):
+    """The only excuse is a missing package that one adapter is for."""
+    for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
+        try:
+            if not module.name.endswith("__main__"):
+                import_module(module.name)
+        except ModuleNotFoundError as error:
+            if error.name not in ("aiohttp", "grpc", "patroni", "pydantic", "requests"):
+                raise
+
+
+def test_the_simulators_run(tmp_path):
+    """Short runs are enough, because they use no socket and no disk."""
+
+    async def count(client):
+        assert await client.replica.do(Counter.add, 1) > 0
+
+    async def rest(_client):
+        await trio.sleep(1)
+
+    quorum.testing.simulate(Counter, workload=count, seeds=[0], pages=tmp_path)
+    rumor.testing.simulate(Presence, outcome=everybody_is_seen, seeds=[0], members=3)
+    catalog.testing.simulate(workload=rest, seeds=[0], seconds=3)
+
+
+async def test_a_late_server_gets_a_snapshot_over_tcp_and_all_restart(tmp_path):
+    """Segments and snapshots are made, sent, replaced and removed while the servers run."""
+    peers = dict(zip(("ann", "bob", "cem"), addresses(3), strict=True))
+    config = Config(snapshot_entries=10, tail_entries=2)
+
+    def server(name):
+        members = Members(voters=tuple(peers), addresses=tuple(peers.items()))
+        storage = JournalStorage(
+            tmp_path / name, node=name, cluster="shop", members=members, segment_bytes=4096
+        )
+        links = TcpLinks(name, "shop", listen=peers[name])
+        return open_replica(name, Counter(), storage=storage, links=links, config=config)
+
+    with trio.fail_after(PATIENCE):
+        async with server("ann") as ann, server("bob"):
+            for _ in range(60):
+                await ann.do(Counter.add, 1)
+            async with server("cem") as cem:
+                assert 61 == await cem.do(Counter.add, 1)
+                assert cem.server.statistics().snapshot_index > 0
+        async with server("bob"), server("cem") as cem:
+            assert 62 == await cem.do(Counter.add, 1)
+    assert 1 <= len(list((tmp_path / "ann").glob("snapshot-*"))) <= 2
+
+
+def test_a_killed_server_keeps_its_state_for_threads_and_asyncio(start, tmp_path):
+    """Its directory is locked against other processes while it runs, and free afterwards."""
+    address, other = addresses(2)
+    serve = ("quorum", "serve", "quorum.batteries:Counter", "--data-dir", tmp_path, "--listen")
+    first = start(*serve, address)
+    with quorum.blocking.connect(address, timeout=PATIENCE) as counter:
+        assert 1 == counter.do(Counter.add, 1)
+    assert "is in use by another process" in run(*serve, other).stderr
+    first.kill()
+    first.wait()
+    start(*serve, address)
+
+    async def add():
+        async with quorum.aio.connect(address, timeout=PATIENCE) as counter:
+            return await counter.do(Counter.add, 1)
+
+    assert 2 == asyncio.run(add())
+
+
+async def test_a_datagram_to_a_closed_port_does_not_stop_gossip():
+    """Windows reports the refusal as an error of the sender's next receive."""
+    port = await open_sockets(("127.0.0.1", 0))
+    for _ in range(3):
+        port.send_nowait(b"lost", ("127.0.0.1", *free_ports(1)))
+    await trio.sleep(0.1)
+    port.send_nowait(b"heard", port.address)
+    heard = None
+    with trio.fail_after(PATIENCE):
+        while heard is None:
+            await port.wait_readable()
+            with suppress(trio.WouldBlock):
+                heard = port.receive_nowait()
+    port.close()
+    await port.listener.aclose()
+
+    assert (b"heard", port.address) == heard
+
+
+def test_an_agent_serves_http_dns_and_the_command_line(start):
+    """Its DNS listens on all addresses, and outlives a client that is gone before its response."""
+    (bind, http), (port,) = addresses(2), free_ports(1)
+    start("catalog", "agent", "--dev", "--bind", bind, "--http", http, "--dns", f"0.0.0.0:{port}")
+    query = dns.message.make_query("web.service.consul", "SRV")
+    with httpx.Client(base_url=f"http://{http}/v1", trust_env=False, timeout=PATIENCE) as web:
+        for _ in range(PATIENCE * 5):
+            with suppress(httpx.ConnectError):
+                if web.put("/kv/color", content="green").is_success:
+                    break
+            time.sleep(0.2)
+        web.put("/agent/service/register", json={"Name": "web", "Port": 80}).raise_for_status()
+        web.get("/agent/host").raise_for_status()
+    assert "green" == run("catalog", "kv", "get", "color", "--agent", bind).stdout.strip()
+    with socket.socket(type=socket.SOCK_DGRAM) as impatient:
+        impatient.sendto(query.to_wire(), ("127.0.0.1", port))
+    for ask in (dns.query.udp, dns.query.udp, dns.query.tcp):
+        assert 80 == ask(query, "127.0.0.1", port=port, timeout=PATIENCE).answer[0][0].port
+
+
+async def test_a_script_check_runs_or_says_why_not():
+    """Windows cannot stop a script together with its children."""
+    status, output = await probes.script((sys.executable, "-c", "print('fine')"))
+    if IS_WINDOWS:
+        assert (Status.CRITICAL, True) == (status, "do not run on Windows" in output)
+    else:
+        assert (Status.PASSING, "fine\n") == (status, output)
+
+
+async def test_a_failed_check_names_the_reason():
+    """Windows has other numbers for the errors of sockets, which `os.strerror` does not know."""
+    _, output = await probes.connect(*addresses(1))
+    assert "refused" in output
+
+
+@pytest.mark.parametrize("flags", [("--partition",), ("--seconds", "1")], ids=["gossip", "raft"])
+def test_the_demo_runs(flags):
+    """It starts and kills processes."""
+    done = run("catalog", "demo", "--json", *flags)
+    assert (0, []) == (done.returncode, json.loads(done.stdout)["failed"]), done.stderr
