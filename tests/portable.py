@@ -94,15 +94,16 @@ def test_the_simulators_run(tmp_path):
 
 async def test_a_late_server_gets_a_snapshot_over_tcp_and_all_restart(tmp_path):
     """Segments and snapshots are made, sent, replaced and removed while the servers run."""
-    peers = dict(zip(("ann", "bob", "cem"), addresses(3), strict=True))
+    ports = dict(zip(("ann", "bob", "cem"), free_ports(3), strict=True))
+    peers = tuple((name, f"127.0.0.1:{port}") for name, port in ports.items())
     config = Config(snapshot_entries=10, tail_entries=2)
 
     def server(name):
-        members = Members(voters=tuple(peers), addresses=tuple(peers.items()))
+        members = Members(voters=tuple(ports), addresses=peers)
         storage = JournalStorage(
             tmp_path / name, node=name, cluster="shop", members=members, segment_bytes=4096
         )
-        links = TcpLinks(name, "shop", listen=peers[name])
+        links = TcpLinks(name, "shop", listen=("127.0.0.1", ports[name]))
         return open_replica(name, Counter(), storage=storage, links=links, config=config)
 
     with trio.fail_after(PATIENCE):

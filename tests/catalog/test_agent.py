@@ -260,17 +260,14 @@ async def test_two_agents_do_not_share_a_directory(tmp_path: Path):
                 pass
 
 
-async def test_an_unreachable_join_address_is_an_error():
+async def test_an_unreachable_join_address_is_an_error(unused_address):
     """A new agent with join addresses does not start alone."""
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-        where = f"127.0.0.1:{unused.getsockname()[1]}"
-        with pytest.raises(StartError, match=f"no agent answers at {where}"):
-            async with open_catalog(AgentConfig("c", bind="127.0.0.1:0", join=[where])):
-                pass
-        with pytest.raises(NoServers, match=where):
-            async with connect(where):
-                pass
+    with pytest.raises(StartError, match=f"no agent answers at {unused_address}"):
+        async with open_catalog(AgentConfig("c", bind="127.0.0.1:0", join=[unused_address])):
+            pass
+    with pytest.raises(NoServers, match=unused_address):
+        async with connect(unused_address):
+            pass
 
 
 async def test_a_broken_disk_stops_the_agent(monkeypatch: pytest.MonkeyPatch):

@@ -1,11 +1,13 @@
-"""The branches for macOS, Windows and gevent, with stand-ins for what those systems have."""
+"""The branches for macOS, Windows and green threads, with stand-ins for what those systems have."""
 
 from __future__ import annotations
 
 import errno
 import os
+import socket
 import subprocess
 import sys
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -13,7 +15,9 @@ import pytest
 from catalog.balancer import Balancers
 from quorum import Members, MemoryNetwork, MemoryStorage, blocking
 from quorum.batteries import Counter
+from quorum.sqlite.files import Files
 from quorum.storage.disk import RealDisk
+from quorum.testing import simulate
 from quorumkit import system
 from quorumkit.durable_files import write_durably
 
@@ -82,6 +86,19 @@ def test_a_failed_full_sync_is_an_error(monkeypatch, tmp_path):
         system.sync_directory(tmp_path)
 
 
+def test_sqlite_syncs_to_the_drive_on_macos(tmp_path):
+    """Without the setting it would use `fsync` there."""
+    with closing(Files(tmp_path)) as files:
+        assert [(1,)] == list(files.writer.run("PRAGMA fullfsync"))
+
+
+def test_a_unix_socket_is_refused_with_advice_on_a_system_without_them(monkeypatch):
+    """Python for Windows has none."""
+    monkeypatch.delattr(socket, "AF_UNIX", raising=False)
+    with pytest.raises(OSError, match="no Unix sockets; use an address"):
+        system.open_unix_socket()
+
+
 @pytest.mark.parametrize("has_flock", [True, False])
 def test_a_file_has_one_lock_at_a_time(monkeypatch, tmp_path, has_flock):
     """It is free again when its holder closes it."""
@@ -114,16 +131,23 @@ def test_all_modules_import_and_a_server_runs_without_the_names_of_unix():
     assert 0 == done.returncode, done.stderr
 
 
-def test_under_gevent_the_error_names_it_and_the_way_out(monkeypatch):
+@pytest.mark.parametrize(
+    ("module", "question"),
+    [("gevent.monkey", "is_module_patched"), ("eventlet.patcher", "is_monkey_patched")],
+)
+def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, module, question):
     """Trio itself would fail with an `AttributeError` about `epoll`."""
-    monkey = SimpleNamespace(is_module_patched=lambda name: name == "select")
-    monkeypatch.setitem(sys.modules, "gevent.monkey", monkey)
+    monkey = SimpleNamespace(**{question: lambda name: name == "select"})
+    monkeypatch.setitem(sys.modules, module, monkey)
+    words = f"{module.partition('.')[0]}.*gthread"
     storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
 
     with (
-        pytest.raises(RuntimeError, match=r"gevent.*gthread"),
+        pytest.raises(RuntimeError, match=words),
         blocking.open_replica("a", Counter(), storage=storage, links=links),
     ):
         pass
-    with pytest.raises(RuntimeError, match=r"gevent.*gthread"), Balancers() as balancers:
+    with pytest.raises(RuntimeError, match=words), Balancers() as balancers:
         balancers["web"]
+    with pytest.raises(RuntimeError, match=words):
+        simulate(Counter, workload=lambda client: client.replica.do(Counter.add, 1))

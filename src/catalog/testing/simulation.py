@@ -17,6 +17,7 @@ from catalog.node import RunningNode
 from catalog.testing.cluster import Cluster, Configure, open_cluster
 from quorum.testing.runner import SEED, SimulationFailed
 from quorum.testing.scheduling import seeded
+from quorumkit.system import require_real_threads
 
 PAUSE_SECONDS: Final = (0.05, 1.0)
 """The range of the pause between two repetitions of a workload."""
@@ -64,6 +65,7 @@ def simulate(
         SimulationFailed: the run of a seed failed; its error is the cause.
 
     """
+    require_real_threads()
     if trio.lowlevel.in_trio_run():
         raise RuntimeError("simulate runs an event loop: call it from `def`, not `async def`")
     counts: Counter[str] = Counter()

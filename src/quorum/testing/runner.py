@@ -22,6 +22,7 @@ from quorum.testing.simulation.faults import Faults, draw_config
 from quorum.testing.simulation.pages import write
 from quorum.testing.simulation.report import Report
 from quorum.testing.simulation.trial import prepare
+from quorumkit.system import require_real_threads
 
 M = TypeVar("M")
 
@@ -84,6 +85,7 @@ def simulate(
         SimulationFailed: the run of a seed failed; no further seeds are run.
 
     """
+    require_real_threads()
     if trio.lowlevel.in_trio_run():
         raise RuntimeError("simulate runs an event loop: call it from `def`, not `async def`")
 

@@ -23,6 +23,7 @@ import trio.testing
 from attrs import define, field
 from trio._core import _run
 
+from quorumkit.system import require_real_threads
 from rumor.config import Config
 from rumor.core.messages import Address, Name
 from rumor.errors import RumorError
@@ -83,6 +84,7 @@ def simulate(
     the run too, unless it is one of rumor's own errors.
 
     """
+    require_real_threads()
     if trio.lowlevel.in_trio_run():
         raise RuntimeError("simulate runs a loop of its own: call it from `def`, not `async def`")
     for seed in (int(os.environ[SEED]),) if SEED in os.environ else seeds:

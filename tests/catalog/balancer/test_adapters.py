@@ -1,6 +1,5 @@
 """All adapters follow the same rules, against small HTTP servers with scripted faults."""
 
-import socket
 import ssl
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from typing import Any
 import pytest
 import trustme
 
+from benchmarks.cluster import free_ports
 from catalog import Service
 from catalog.balancer import BalancerConfig, Balancers
 from tests.catalog.balancer.conftest import ERRORS, wait_until
@@ -48,9 +48,7 @@ def provide(agent):
 
         def provide(name, fault=None, tls=None):
             if fault == "closed":
-                closed = stack.enter_context(socket.socket())
-                closed.bind(("127.0.0.1", 0))
-                agent.register(Service("web", id=name, port=closed.getsockname()[1]))
+                agent.register(Service("web", id=name, port=free_ports(1)[0]))
                 return None
             server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
             if tls is not None:
