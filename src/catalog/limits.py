@@ -168,7 +168,7 @@ EMPTY: Mapping[str, Any] = MappingProxyType({})
 
 def frozen_mapping(value: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return a read-only copy, sorted by name, so that equal mappings have equal encodings."""
-    if not isinstance(value, (dict, Mapping)):  # the test for a dict is much faster
+    if not isinstance(value, (dict, MappingProxyType, Mapping)):  # the last test is slow
         raise TypeError(f"expected a mapping by name, not {value!r}")
     if not value:
         return EMPTY

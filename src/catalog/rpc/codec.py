@@ -55,6 +55,7 @@ NULL: Final = cbor2.dumps(None)
 """The result of most requests to an agent, such as heartbeats."""
 CACHE_BYTES_MAX: Final = 3 * 1024 * 1024
 """Size of the encodings in one cache; the decoded values take about five times as much."""
+ONLY_TEXTS: Final = frozenset({str})
 
 
 class Format:
@@ -78,7 +79,8 @@ def unstructure(value: object, kind: Any = None) -> Any:
     """Return a value as the types of CBOR; see `dumps`."""
     if isinstance(kind, Format):
         return kind.unstructure(value)
-    return _unstructure_hook(value.__class__ if kind is None else kind)(value)
+    kind = value.__class__ if kind is None else kind
+    return _unstructure_hook(kind)(value)
 
 
 def structure(plain: Any, kind: Any, *, validate: bool) -> Any:
@@ -276,7 +278,7 @@ def _tuple_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any], 
         if not isinstance(value, list):
             raise TypeError(f"expected an array, not {value!r:.100}")
         convert = element_hook()
-        return tuple([convert(item, element) for item in value])
+        return tuple([one if one.__class__ is element else convert(one, element) for one in value])
 
     return hook
 
@@ -286,10 +288,12 @@ def _mapping_hook(kind: Any, converter: BaseConverter) -> Callable[[object, Any]
     element = get_args(kind)[1]
 
     def hook(value: object, _: Any) -> Any:
-        if not isinstance(value, dict) or not all(key.__class__ is str for key in value):
+        if not isinstance(value, dict) or not ONLY_TEXTS.issuperset(map(type, value)):
             raise TypeError(f"expected a map with texts for keys, not {value!r:.100}")
         if not value:
             return EMPTY
+        if element is str and ONLY_TEXTS.issuperset(map(type, value.values())):
+            return MappingProxyType(dict(value))
         convert = converter.get_structure_hook(element)
         return MappingProxyType({key: convert(one, element) for key, one in value.items()})
 
@@ -390,11 +394,13 @@ def _union_hook(union: Any, converter: BaseConverter) -> Callable[[Any, Any], An
     """Return a hook for a tagged union; cattrs' own would compile the hooks of all members."""
     kinds = {tag_of(kind): kind for kind in get_args(union) if kind is not NoneType}
     optional = NoneType in get_args(union)
+    member_hook = cache(converter.get_structure_hook)
 
     def structure_member(plain: Any, _: Any) -> Any:
         if plain is None and optional:
             return None
-        return converter.structure(plain, kinds[pop_tag(plain)])
+        kind = kinds[pop_tag(plain)]
+        return member_hook(kind)(plain, kind)
 
     return structure_member
 

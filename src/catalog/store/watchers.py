@@ -48,7 +48,8 @@ class Watchers:
         if not self._callbacks:
             return
         for topic in topics:
-            self._call(topic)
+            if topic in self._callbacks:
+                self._call(topic)
             table, index, key = topic
             if index == KEY:
                 for length in self._prefix_lengths:
