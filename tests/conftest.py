@@ -12,7 +12,8 @@ import os
 import socket
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -122,6 +123,16 @@ def pytest_collection_finish() -> None:
     """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Skip a test that fails for lack of RE2, which has no wheel for a free-threaded Python."""
+    report = yield
+    if report.failed and not find_spec("re2") and "quorumkit[patterns]" in report.longreprtext:
+        report.outcome = "skipped"
+        report.longrepr = (report.location[0], 0, "it needs the extra `patterns`")
+    return report
 
 
 def pytest_report_header() -> str:
