@@ -97,5 +97,5 @@ def test_without_the_package_the_error_says_what_to_install(
 ) -> None:
     """Encryption is an extra."""
     monkeypatch.setitem(sys.modules, "cryptography.hazmat.primitives.ciphers.aead", None)
-    with pytest.raises(ConfigError, match=r"pip install quorumkit\[encryption\]"):
+    with pytest.raises(ConfigError, match=r"pip install 'quorumkit\[encryption\]'"):
         Keyring(OLD)
