@@ -22,10 +22,13 @@ class Turns:
         self._left = TURNS_PER_ROUND
         self._waiting = trio.lowlevel.ParkingLot()
 
-    async def take(self) -> None:
+    async def take(self, *, shield: bool) -> None:
         """See `take_turn`."""
         if self._left:
             self._use(1)
+        elif shield:
+            with trio.CancelScope(shield=True):
+                await self._waiting.park()
         else:
             await self._waiting.park()
 
@@ -57,10 +60,10 @@ def current_turns() -> Turns:
         return turns
 
 
-async def take_turn() -> None:
+async def take_turn(*, shield: bool = False) -> None:
     """Wait until the event loop has room for a step of work for a client: a millisecond or less.
 
     Call this after each wait that may end for many tasks at once. It returns at once while there is
-    room, so it is not a trio checkpoint.
+    room, so it is not a trio checkpoint. With `shield`, a timeout does not end the wait.
     """
-    await current_turns().take()
+    await current_turns().take(shield=shield)

@@ -105,3 +105,21 @@ async def test_each_reader_has_its_own_timeout(autojump_clock):
 
     assert [10, 20, 30] == ended
     assert trio.current_time() < 31
+
+
+async def test_a_long_line_of_readers_is_not_reported_as_an_outage(autojump_clock):
+    """Readers for which the leader is confirmed get their result, however late their turn is."""
+    replies = []
+
+    async def read(node):
+        replies.append(await node.ask(Get("a")))
+        if len(replies) == 1:
+            autojump_clock.jump(node.config.hold + 1)
+
+    async with open_cluster(SERVICES, SESSIONS, KV, servers=1, clients=0) as cluster:
+        node = await cluster.leader()
+        async with trio.open_nursery() as nursery:
+            for _ in range(200):
+                nursery.start_soon(read, node)
+
+    assert 200 == len(replies)

@@ -173,7 +173,9 @@ class Replica:
         if consistency is Consistency.STALE and enough:
             return self.age
         await self.barrier()
-        await take_turn()  # one round of messages ends the barriers of all readers
+        # One round of messages ends the barriers of all readers. A timeout in their line would
+        # report that no majority has answered.
+        await take_turn(shield=True)
         return 0.0
 
     async def prepare_subscriber(self, *, new: bool) -> None:

@@ -10,6 +10,7 @@ import trio
 import quorum
 from quorum.batteries import Changes, Dict, Leases, Lock, Queue, hold, wait_item
 from quorum.net import client_port, connection
+from quorum.net.framing import PREFIX
 from quorum.trio.remote import channel, protocol
 from tests.quorum.net.test_tls import Issuer
 from tests.quorum.trio.test_client import App, Servers
@@ -116,7 +117,7 @@ async def test_clients_and_silent_callers_share_one_limit(monkeypatch):
     async with AsyncExitStack() as stack, trio.open_nursery() as tasks:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         await stack.enter_async_context(listener)
-        for first_bytes in [client_port.PREFIX] * 4 + [b""] * 4:
+        for first_bytes in [PREFIX] * 4 + [b""] * 4:
             caller = await trio.testing.open_stream_to_socket_listener(listener)
             await (await stack.enter_async_context(caller)).send_all(first_bytes)
             tasks.start_soon(port.take, await stack.enter_async_context(await listener.accept()))

@@ -11,7 +11,7 @@ from random import Random
 
 import trio
 
-from quorum.net.connection import MAGIC
+from quorum.net.framing import MAGIC
 
 HERE: ContextVar[str] = ContextVar("host")
 """The name of the machine on which the current task runs."""

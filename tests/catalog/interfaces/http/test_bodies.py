@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -30,7 +31,7 @@ def request(*parts: bytes) -> Call:
         body = left.pop(0)
         return {"type": "http.request", "body": body, "more_body": bool(left)}
 
-    return Call(None, {"headers": []}, receive, {}, {}, None, None)
+    return Call(Mock(), {"headers": []}, receive, {}, {}, Mock(), Mock())
 
 
 def test_names_of_fields_are_compared_without_case_and_underscores():

@@ -71,3 +71,18 @@ async def test_slow_headers_do_not_extend_the_idle_time(connect, autojump_clock)
         nursery.cancel_scope.cancel()
 
     assert trio.current_time() == IDLE_SECONDS
+
+
+async def test_the_idle_time_begins_after_the_response(connect, autojump_clock):
+    """A request may take longer than that time."""
+
+    async def app(scope, receive, send):
+        await trio.sleep(2.5 * IDLE_SECONDS)
+        await Response(b"")(scope, receive, send)
+
+    client, serve = connect(app)
+    await client.send(REQUEST)
+    await serve()
+
+    assert (await client.recv(100)).startswith(b"HTTP/1.1 200")
+    assert trio.current_time() == 3.5 * IDLE_SECONDS

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from random import Random
+from unittest.mock import Mock
 
 import httpx
 import pytest
@@ -23,6 +24,7 @@ PATHS = (
     "health/service/web?filter=Node.Node==n0",
     "health/checks/web?pretty",
     "health/state/any",
+    "catalog/nodes",
     "catalog/service/web",
     "kv/k/?recurse",
     "kv/k/0",
@@ -171,3 +173,16 @@ async def test_cached_responses_equal_uncached_ones(seed):
                     got = await cached.get(path, headers=headers)
                     wanted = await uncached.get(path, headers=headers)
                     assert (wanted.status_code, wanted.text) == (got.status_code, got.text)
+
+
+async def test_a_list_of_nodes_encodes_only_the_new_node(agent, monkeypatch):
+    """The others keep their encodings."""
+    web = client(Site(agent, "n1", "dc1"))
+    await register(web, 10)
+    await web.get("catalog/nodes")
+    counted = Mock(wraps=to_json.node)
+    monkeypatch.setattr("catalog.interfaces.http.catalog.node", counted)
+    await register(web, 11)
+    await web.get("catalog/nodes")
+
+    assert {"n11"} == {call.args[0].name for call in counted.call_args_list} - {agent.name}
