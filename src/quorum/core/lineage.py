@@ -17,7 +17,8 @@ from __future__ import annotations
 
 import re
 
-from quorum.core.messages import ClusterId, Index
+from quorum.core.messages import ClusterId, Identity, Index, NodeId
+from quorum.errors import WrongCluster
 
 FIRST_INDEX_MAX = (1 << 60) - 1
 """The highest index at which a recovered log can begin; it must fit into a cluster ID."""
@@ -44,3 +45,14 @@ def succeeds(new: ClusterId, old: ClusterId) -> bool:
 def _split(cluster_id: ClusterId) -> tuple[ClusterId, Index]:
     match = _RECOVERED.fullmatch(cluster_id)
     return (match[1], int(match[2], 16)) if match else (cluster_id, 0)
+
+
+def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
+    """Raise `WrongCluster` if the sender belongs to a cluster that was founded separately."""
+    if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
+        raise WrongCluster(
+            f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
+            f"with ID {ours.cluster_id}: refused. They were founded separately, or one was "
+            f"recovered from the other, and have different data. To move a server to the other "
+            f"cluster, stop it, set its data directory aside, and start it again"
+        )

@@ -14,7 +14,6 @@ import trio
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import ClusterId, Identity, InstallSnapshot, NodeId, SnapshotMark
-from quorum.errors import WrongCluster
 from quorum.storage import IncomingSnapshot, StoredSnapshot
 
 
@@ -90,14 +89,3 @@ class FindsCluster(Protocol):
         voters. The server starts no election until it returns.
         """
         ...
-
-
-def check_clusters(ours: Identity, theirs: Identity, sender: NodeId) -> None:
-    """Raise `WrongCluster` if the sender belongs to a cluster that was founded separately."""
-    if ours.cluster_id and theirs.cluster_id and ours.cluster_id != theirs.cluster_id:
-        raise WrongCluster(
-            f"{sender} belongs to the cluster with ID {theirs.cluster_id}, this server to the one "
-            f"with ID {ours.cluster_id}: refused. They were founded separately, or one was "
-            f"recovered from the other, and have different data. To move a server to the other "
-            f"cluster, stop it, set its data directory aside, and start it again"
-        )

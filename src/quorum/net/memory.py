@@ -15,10 +15,11 @@ import trio
 
 from quorum.core.effects import Send
 from quorum.core.events import Received
+from quorum.core.lineage import check_clusters
 from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
 from quorum.errors import QuorumError, WrongCluster
 from quorum.log import log_event
-from quorum.net.link import Receiver, check_clusters
+from quorum.net.link import Receiver
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 
 BOOTSTRAP_WAIT = 1.5

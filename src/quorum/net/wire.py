@@ -39,6 +39,7 @@ from quorum.core.codec import (
     unpack_members,
 )
 from quorum.core.effects import Refusal
+from quorum.core.lineage import check_clusters
 from quorum.core.messages import (
     ANONYMOUS,
     DIGEST_BYTES,
@@ -70,7 +71,6 @@ from quorum.core.messages import (
 )
 from quorum.errors import ProtocolError, WrongCluster
 from quorum.net.framing import FRAME_BYTES_MAX
-from quorum.net.link import check_clusters
 from quorumkit.versions import Versions, negotiate
 
 __all__ = [
