@@ -121,8 +121,8 @@ async def test_a_machine_on_disk_gets_the_reserve_at_a_start_without_space(tmp_p
 
     async def add(name):
         storage = JournalStorage(tmp_path, node="ann", cluster="x", members=Members(("ann",)))
-        parts = {"storage": storage, "links": MemoryNetwork().link("ann"), "config": QUICK}
-        async with open_replica("ann", Shop(), **parts) as shop:
+        links = MemoryNetwork().link("ann")
+        async with open_replica("ann", Shop(), storage=storage, links=links, config=QUICK) as shop:
             reserved = (tmp_path / "reserve").stat().st_size
             await shop.do(Shop.run, [f"INSERT INTO items (name) VALUES ('{name}')"])
             return bool(reserved), bool(shop.server.statistics().snapshot_index)
