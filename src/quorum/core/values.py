@@ -18,7 +18,7 @@ import attrs
 __all__ = ["define", "frozen", "value"]
 
 
-def _make(plain: type, *, hashable: bool, **options: bool) -> type:
+def _make(plain: type, *, hashable: bool, **options: Any) -> type:
     kind: Any = attrs.define(plain, repr=False, eq=False, **options)
     names = [each.name for each in attrs.fields(kind) if each.eq]
     compared = attrgetter("__class__.__name__", *names)

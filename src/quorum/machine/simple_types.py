@@ -68,7 +68,8 @@ def simple_class_hooks(kind: Any) -> Hooks | None:
     if not attrs.has(kind) and not dataclasses.is_dataclass(kind):
         return None
     hints, fields = get_type_hints(kind, include_extras=True), {}
-    for field in attrs.fields(kind) if attrs.has(kind) else dataclasses.fields(kind):
+    fields_of: Any = attrs.fields if attrs.has(kind) else dataclasses.fields
+    for field in fields_of(kind):
         is_argument = field.init and getattr(field, "alias", field.name) == field.name
         hooks = simple_hooks(hints.get(field.name, Any))
         if not is_argument or getattr(field, "converter", None) or hooks is None:

@@ -37,6 +37,8 @@ _LOCAL_FUNCTIONS: Final = {
     "sqlite_compileoption_get": 1,
     "sqlite_compileoption_used": 1,
     "sqlite_offset": 1,
+    "fts3_tokenizer": 1,
+    "fts5_source_id": 0,
 }
 """Functions that describe one server, and their numbers of arguments."""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import Any
 
 import attrs
 import pytest
@@ -13,7 +14,7 @@ from quorum.core import values
 def observe(decorate) -> list[object]:
     """Return what can be seen of the objects of two equal classes."""
 
-    def make() -> type:
+    def make() -> Any:
         fields = {"x": attrs.field(), "note": attrs.field(default="", eq=False, repr=False)}
         return decorate(type("Point", (), fields))
 

@@ -69,7 +69,7 @@ def test_both_converters_agree_on_a_state_with_simple_fields(decorate):
         stock: dict[str, int] | None = None
 
     ours, theirs = simple_class_hooks(Shop), cattrs_hooks(Shop, "")
-    shop = Shop("corner", {"plum": 1, "pear": 2})
+    shop = Shop("corner", {"plum": 1, "pear": 2})  # type: ignore[call-arg]
     assert cbor2.dumps(theirs.plain(shop)) == cbor2.dumps(ours.plain(shop))
     for plain in (ours.plain(shop), {"name": 1}, {}, {"name": "", "new": 1}, *SCALARS):
         assert attempt(ours.typed, plain) == attempt(theirs.typed, plain)

@@ -86,6 +86,8 @@ def test_a_failed_command_is_undone_and_the_others_of_its_run_are_kept(statement
         "CREATE TABLE t (a DEFAULT CURRENT_TIME); INSERT INTO t DEFAULT VALUES",
         "SELECT total_changes()",
         "SELECT sqlite_version()",
+        "SELECT fts3_tokenizer('simple')",
+        "SELECT fts5_source_id()",
         "INSERT INTO items VALUES (9223372036854775807, 'last')",
         "COMMIT",
         "RELEASE quorum_command",
