@@ -27,6 +27,8 @@ ALIAS_SECONDS: Final = 60.0
 """The time that an alias check waits for a change before it asks again."""
 RETRY_SECONDS: Final = 5.0
 """The longest pause of an alias check after an error."""
+TIMEOUT_STEPS: Final = 4
+"""The number of parts in which the timeout of a probe is counted."""
 
 ActiveCheck: TypeAlias = Probe | AliasCheck
 
@@ -70,15 +72,18 @@ class CheckRunner:
 
     async def probe(self, check: Probe) -> Result:
         """Run one probe, and return its result."""
-        with trio.move_on_after(check.timeout):
-            if isinstance(check, ScriptCheck) and not self._scripts:
-                await trio.lowlevel.checkpoint()
-                return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
+        if isinstance(check, ScriptCheck) and not self._scripts:
+            await trio.lowlevel.checkpoint()
+            return Status.CRITICAL, "this agent runs no scripts: see `enable_script_checks`"
+        result = Status.CRITICAL, f"no answer within {check.timeout:g} s"
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_cancel_after, check.timeout, nursery.cancel_scope)
             try:
-                return await PROBES[type(check)](check, self._clients)
+                result = await PROBES[type(check)](check, self._clients)
             except Exception as error:  # noqa: BLE001 - no response of a service may stop the agent
-                return Status.CRITICAL, f"the probe failed: {error!r}"
-        return Status.CRITICAL, f"no answer within {check.timeout:g} s"
+                result = Status.CRITICAL, f"the probe failed: {error!r}"
+            nursery.cancel_scope.cancel()
+        return result
 
     async def _follow(self, check_id: str, check: AliasCheck) -> None:
         """Report the status of an alias check's target whenever it changes."""
@@ -93,6 +98,16 @@ class CheckRunner:
                 continue
             after = reply.index
             self._anti_entropy.report(check_id, *alias_result(check, reply.value, check_id))
+
+
+async def _cancel_after(seconds: float, scope: trio.CancelScope) -> None:
+    """Cancel a probe after a time, of which a stall of this agent uses up only one step.
+
+    A service must not become critical because the agent was busy, as it is while it imports httpx.
+    """
+    for _ in range(TIMEOUT_STEPS):
+        await trio.sleep(seconds / TIMEOUT_STEPS)
+    scope.cancel()
 
 
 def alias_result(check: AliasCheck, view: NodeView | None, check_id: str) -> Result:

@@ -59,6 +59,22 @@ async def test_a_scripts_exit_code_is_the_state(checker, text, status, says):
     assert len(output) <= 4096
 
 
+@pytest.mark.parametrize(("needed", "status"), [(1.0, Status.PASSING), (2.1, Status.CRITICAL)])
+async def test_a_stall_of_the_agent_is_not_the_fault_of_the_service(
+    autojump_clock, checker, monkeypatch, needed, status
+):
+    """The agent stalls for longer than the timeout. A slow service still fails."""
+
+    async def probe(*_):
+        await trio.sleep(0.1)
+        autojump_clock.jump(30)
+        await trio.sleep(needed)
+        return Status.PASSING, ""
+
+    monkeypatch.setitem(PROBES, ScriptCheck, probe)
+    assert status is (await checker.probe(ScriptCheck(("any",), timeout=2.0)))[0]
+
+
 @pytest.mark.long
 async def test_a_script_that_takes_too_long_is_killed(checker):
     """A missing script, or one on an agent without scripts, is critical too."""
