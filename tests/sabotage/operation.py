@@ -131,7 +131,7 @@ def promise_ends_with_the_term(patch):
 @broken(Scenario("transfer", "a_transfer_whose_target_is_not_elected_fails"))
 def transfer_not_confirmed(patch):
     """Reports a transfer as successful although the target has not become leader."""
-    patch.setattr(State, "refuse", lambda state, tag, _: state.out.append(Answer(tag, 0)))
+    patch.setattr(State, "refuse", lambda state, tag, *_: state.out.append(Answer(tag, 0)))
 
 
 @broken(Scenario("transfer", "a_transfer_waits_for_the_end_of_a_membership_change"))
