@@ -38,7 +38,7 @@ def pools_share_a_label(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(AgentConfig, name, property(lambda config: config.cluster))
 
 
-@broken(across("Crosstalk|Once|Copy|Linearizability|Order"))
+@broken(across("Crosstalk|Once|Copy|Fencing|Linearizability|Order"))
 def datacenter_not_looked_at(patch: pytest.MonkeyPatch) -> None:
     """An agent answers a request for another data centre locally."""
     patch.setattr(Dispatcher, "is_elsewhere", lambda *_: False)
