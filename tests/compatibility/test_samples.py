@@ -17,7 +17,7 @@ from catalog.rpc.frames import Frame
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
-from tests.compatibility.write_samples import SAMPLES, SECOND_KEY, Shop, open_shop, settings_of
+from tests.compatibility.write_samples import SAMPLES, SECOND_KEY, SHOPS, open_shop, settings_of
 
 
 @pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
@@ -50,12 +50,13 @@ def test_each_kind_of_message_has_a_sample():
     assert set(KINDS) == set(map(type, [*gossip, *messages.PUSH.records]))
 
 
-async def test_a_replica_continues_from_a_snapshot_and_a_journal(release):
+@pytest.mark.parametrize(("name", "kind"), SHOPS.items())
+async def test_a_replica_continues_from_a_snapshot_and_a_journal(release, name, kind):
     """The first sale is in the snapshot, the second one in the journal."""
-    assert [*release.glob("quorum/snapshot-*")]
-    async with open_shop(release) as shop:
-        await shop.do(Shop.sell, "fig", 5)
-        assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(Shop.sales)
+    assert [*release.glob(f"{name}/snapshot-*")]
+    async with open_shop(release, name) as shop:
+        await shop.do(kind.sell, "fig", 5)
+        assert [("pear", 3), ("plum", 2), ("fig", 5)] == await shop.read(kind.sales)
 
 
 @pytest.mark.long

@@ -21,6 +21,7 @@ import quorum
 import rumor
 from catalog.cluster.requests import ChangeKeyring, KeyAction
 from quorum.batteries import Dict
+from quorum.sqlite import Database
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.messages import WIRE
 
@@ -47,12 +48,30 @@ class Shop:
         return [(item, self.prices.get(item)) for item in self.sold]
 
 
-def open_shop(folder: Path) -> AbstractAsyncContextManager[quorum.Replica[Shop]]:
-    """Open the only server of a cluster."""
-    storage = quorum.JournalStorage(
-        folder / "quorum", node="a", cluster="shop", members=quorum.Members(["a"])
-    )
-    return quorum.open_replica("a", Shop(), storage=storage, links=quorum.MemoryNetwork().link("a"))
+class SqlShop(Database):
+    """The same in a database."""
+
+    schema = "CREATE TABLE sales (item TEXT, price INTEGER)"
+
+    @quorum.command
+    def sell(self, item: str, price: int) -> None:
+        """Note a sale."""
+        self.db.execute("INSERT INTO sales VALUES (?, ?)", (item, price))
+
+    def sales(self) -> list[tuple[str, int]]:
+        """Return the items with their prices, in the order of their sales."""
+        return self.db.execute("SELECT item, price FROM sales ORDER BY rowid").fetchall()
+
+
+SHOPS: dict[str, Any] = {"quorum": Shop, "sqlite": SqlShop}
+"""The class of the state in each data directory."""
+
+
+def open_shop(folder: Path, name: str) -> AbstractAsyncContextManager[quorum.Replica[Any]]:
+    """Open the only server of a cluster, in one of the directories of `SHOPS`."""
+    members, links = quorum.Members(["a"]), quorum.MemoryNetwork().link("a")
+    storage = quorum.JournalStorage(folder / name, node="a", cluster="shop", members=members)
+    return quorum.open_replica("a", SHOPS[name](), storage=storage, links=links)
 
 
 def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:
@@ -70,10 +89,11 @@ def settings_of(folder: Path, name: str, **more: Any) -> catalog.AgentConfig:
 
 async def write_quorum(folder: Path) -> None:
     """Write one sale into a snapshot, and one into the journal after it."""
-    async with open_shop(folder) as shop:
-        await shop.do(Shop.sell, "pear", 3)
-        await shop.server.take_snapshot()
-        await shop.do(Shop.sell, "plum", 2)
+    for name, kind in SHOPS.items():
+        async with open_shop(folder, name) as shop:
+            await shop.do(kind.sell, "pear", 3)
+            await shop.server.take_snapshot()
+            await shop.do(kind.sell, "plum", 2)
 
 
 async def write_catalog(folder: Path) -> None:
@@ -111,11 +131,11 @@ def write_wire(folder: Path) -> None:
 
 
 def shrink(folder: Path) -> None:
-    """Delete the files that a server makes anew, and compress journals, which are mostly zeros."""
-    for path in [*folder.rglob("reserve"), *folder.rglob("lock")]:
+    """Delete the files that a server makes anew, and compress those that are mostly zeros."""
+    for path in [*folder.rglob("reserve"), *folder.rglob("lock"), *folder.rglob("*-shm")]:
         path.unlink()
-    for path in [*folder.rglob("journal-*")]:
-        path.with_suffix(".gz").write_bytes(gzip.compress(path.read_bytes(), mtime=0))
+    for path in [*folder.rglob("journal-*"), *folder.rglob("*.sqlite*")]:
+        path.with_name(f"{path.name}.gz").write_bytes(gzip.compress(path.read_bytes(), mtime=0))
         path.unlink()
 
 
