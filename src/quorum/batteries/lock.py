@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from logging import WARNING
 from typing import Any, Final, Self
 
@@ -61,11 +62,14 @@ RECOVERY_WAIT: Final = LEASE
 EXPIRY_MARGIN: Final = 0.05
 """Extra seconds to wait for another holder's lease, because cluster time advances in steps."""
 
+WAIT_SECONDS_MAX: Final = LEASE
+"""The longest pause of a waiter. It may miss that a long lease has given way to a short one."""
+
 RETRY_SECONDS: Final = 0.25
 """The pause after a request has failed. A server whose state differs refuses without any delay."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Timeout in seconds for releasing the lock at the end of the block."""
+"""Seconds for which the end of a block waits for the release, before that moves to a task."""
 
 
 class LeaseLost(QuorumError):
@@ -220,7 +224,8 @@ class _LockReference:
 
     async def wait_free(self, seconds: float) -> None:
         """Wait until the lock is released, or until a lease of so many seconds has ended."""
-        with trio.move_on_after(seconds + EXPIRY_MARGIN), suppress(Unavailable):
+        seconds = min(seconds, WAIT_SECONDS_MAX) + EXPIRY_MARGIN
+        with trio.move_on_after(seconds), suppress(Unavailable):
             async for is_free in self._lock.watch(self._kind.is_free, *self._names):
                 if is_free:
                     return
@@ -233,10 +238,14 @@ class _LockReference:
             await trio.sleep(min(RETRY_SECONDS, self.period))
 
     async def release(self, token: int) -> None:
-        """Release the lock if a majority answers soon; otherwise its lease will expire."""
+        """Release the lock. Unless a majority answers soon, that continues in the background."""
+        give_back = partial(self._give_back, acquired=(token, 0.0))
         try:
-            with trio.move_on_after(RELEASE_SECONDS, shield=True):
-                await self._give_back(self._lock, (token, 0.0))
+            with trio.move_on_after(RELEASE_SECONDS, shield=True), suppress(Unavailable):
+                await give_back(self._lock)  # `do_or_undo` would queue it behind all waiters
+                return
+            with trio.move_on_after(RETRY_SECONDS, shield=True):
+                await self._lock.do_or_undo(give_back, _leave_as_it_is)
         except ClusterRecovered:
             raise  # a client is told only once
         except QuorumError:
@@ -251,6 +260,10 @@ class _LockReference:
             await lock.do(self._kind.release, *self._names, acquired[0])
 
 
+async def _leave_as_it_is(_lock: object, _result: None) -> None:
+    """Do nothing: a release is not undone."""
+
+
 @asynccontextmanager
 async def hold(
     lock: Replica[Lock] | Replica[Locks] | Client,
@@ -262,7 +275,7 @@ async def hold(
     """Acquire the lock, run the block with the fencing token, and release the lock.
 
     A caller that is cancelled while it waits takes nothing. The lock is released only after the
-    block has ended.
+    block has ended. During an outage, the release follows when a majority answers again.
 
     Args:
         lock: a replica or a client of `Lock` or `Locks`.

@@ -78,6 +78,35 @@ async def test_a_wait_for_a_lock_can_be_cancelled_at_any_moment(autojump_clock):
             assert await lock.read(Lock.is_free)
 
 
+async def test_a_release_outlasts_an_outage(autojump_clock):
+    """The others need not wait for the end of a long lease."""
+    async with open_cluster(Lock) as cluster:
+        leader = await cluster.leader()
+        lock = cluster.replicas[leader.id]
+        async with hold(lock, lease=3600):
+            cluster.network.isolate(leader.id)
+        await trio.sleep(2)
+        cluster.network.heal()
+        await trio.sleep(3)
+
+        assert await lock.read(Lock.is_free)
+
+
+async def test_a_waiter_does_not_sleep_through_a_lease_that_is_gone(autojump_clock):
+    """The lock never looks free, but its long lease has given way to one that soon ends."""
+
+    async def shorten():
+        await trio.sleep(1)
+        await lock.do(Lock.renew, token, 1.0)
+
+    async with open_replica("ann", Lock(), **alone()) as lock, trio.open_nursery() as nursery:
+        token, _ = await lock.do(Lock.acquire, "bob", 3600.0)
+        nursery.start_soon(shorten)
+        with trio.fail_after(20):
+            async with hold(lock) as later:
+                assert later > token
+
+
 @pytest.mark.long
 async def test_an_item_returns_after_an_outage(autojump_clock):
     """The call has timed out long before its command is applied."""
