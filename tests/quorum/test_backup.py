@@ -228,6 +228,26 @@ async def test_the_release_of_a_lock_does_not_hide_a_restore_from_its_client(tmp
                 await trio.sleep(0.01)
 
 
+async def test_an_abandoned_call_does_not_hide_a_restore_from_its_client(tmp_path):
+    """It goes on in the background, and is the first to reach the new cluster."""
+    (port,), file = free_ports(1), tmp_path / "backup"
+
+    async def put(value, _result=None):
+        await value.do(Value.put, "")
+
+    async with quorum.connect([f"127.0.0.1:{port}"]) as client:
+        async with serve(MemoryStorage(members=ALONE), port, Value):
+            await client.backup(file)
+        with trio.move_on_after(0.01):
+            await client.do_or_undo(put, put)
+        async with serve(await restored(file), port, Value):
+            while client._calls.claims._running:  # noqa: ASYNC110
+                await trio.sleep(0.01)
+            with pytest.raises(quorum.ClusterRecovered):
+                await client.read(Value.get)
+            assert await client.read(Value.get) is None
+
+
 @define
 class AppWithLock(App):
     lock: Lock = field(factory=Lock)

@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 import trio
 from outcome import Error, Maybe, Value
 
-from quorum.errors import Stopped, Unavailable
+from quorum.errors import ClusterRecovered, Stopped, Unavailable
 from quorum.log import log_event
 from quorumkit.nursery import shielded_tasks
 
@@ -37,6 +37,8 @@ class Claims:
         self.timeout = timeout
         """Seconds after which a caller without a result gets `Unavailable`."""
         self.room = trio.Semaphore(CLAIMS_MAX)
+        self.on_unseen_recovery: Callable[[], None] = lambda: None
+        """Is called if a task got `ClusterRecovered` after its caller had left."""
         self._nursery = nursery
         self._running = 0
         self._idle = trio.lowlevel.ParkingLot()
@@ -139,6 +141,8 @@ class Claim(Generic[T]):
             if self._result is not None:
                 await self._undo(self._result.unwrap())
         except Exception as error:  # noqa: BLE001 - there is no caller any more
+            if isinstance(error, ClusterRecovered):
+                self._claims.on_unseen_recovery()
             if isinstance(self._result, Value) or not getattr(error, "never_happened", False):
                 text = "the request of a cancelled caller may not have been undone: %(error)s"
                 log_event(WARNING, "not_undone", text, error=str(error))

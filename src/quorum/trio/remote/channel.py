@@ -80,6 +80,10 @@ class View:
         if before and before != cluster_id:
             raise FinalError(_recovered)
 
+    def tell_again(self) -> None:
+        """Let the next request fail too, because the error has reached no caller."""
+        self._cluster_id = "an earlier cluster"
+
 
 class Channel:
     """Sends each request once, to the server that answered last."""

@@ -69,6 +69,7 @@ class _Calls:
         self.channel, self.root, self.claims = channel, root, claims
         self.seconds = min(timeout, TIMEOUT)
         self.timeout, self.view = timeout, View()
+        claims.on_unseen_recovery = self.view.tell_again
         self.backup_lock = trio.Lock()
         """A server keeps one snapshot open for each client."""
         self.attempt = partial(channel.request, self.view, self.seconds)
