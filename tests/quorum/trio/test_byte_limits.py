@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+import tracemalloc
 from random import Random
 
 import pytest
@@ -11,6 +12,7 @@ from attrs import evolve
 
 import quorum
 from quorum import CommandMachine, Overloaded, Sessions
+from quorum.batteries import Value
 from quorum.machine import sessions
 from quorum.machine.session_requests import close_request, command_request, open_request
 from quorum.machine.state_machine import WithoutResult, snapshot_bytes
@@ -91,3 +93,29 @@ async def test_the_buffers_of_all_clients_are_limited(nursery, monkeypatch, capl
     assert "the buffers of all clients exceed 500000 bytes" in caplog.text
     for stream in streams:
         await stream.aclose()
+
+
+async def test_waiting_watchers_keep_no_copy_of_their_answer():
+    """Otherwise a server would need the size of the value for each of them."""
+    size, links = 200_000, quorum.TcpLinks("a", "test", listen=("127.0.0.1", 0), bootstrap_wait=0)
+    storage = quorum.MemoryStorage(members=quorum.Members(voters=("a",)))
+    async with (
+        quorum.open_replica("a", Value[bytes](), storage=storage, links=links),
+        quorum.connect([links.address]) as client,
+        trio.open_nursery() as nursery,
+    ):
+        await client.do(Value.put, bytes(size))
+        watches = [client.watch(Value.get) for _ in range(20)]
+        for watch in watches:
+            await anext(watch)
+        tracemalloc.start()
+        try:
+            for watch in watches:
+                nursery.start_soon(anext, watch)
+            for _ in range(3):
+                await client.status()
+            used, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+        nursery.cancel_scope.cancel()
+    assert used < 10 * size

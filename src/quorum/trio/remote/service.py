@@ -193,6 +193,7 @@ class Service:
             answer = await self._server.look(partial(self._machine.look, ask))
             if protocol.digest(answer) != seen:
                 return answer
+            del answer  # or each waiting watcher would keep a copy that no limit counts
             with trio.move_on_at(deadline) as patience:
                 await self._server.wait_applied(index + 1)
             if patience.cancelled_caught:
