@@ -78,9 +78,13 @@ class SnapshotTaker:
     def close(self, error: MakeError) -> None:
         """Give up the snapshot under way; all callers get this error."""
         self._closed = True
+        self.fail_callers(error)
+
+    def fail_callers(self, error: MakeError) -> None:
+        """End the wait of all callers with this error. A snapshot that is under way goes on."""
         for waiter in (*self._served, *self._waiters):
             waiter.fail(error())
-        self._waiters.clear()
+        self._served, self._waiters = [], []
 
     async def take(self, mark: SnapshotMark, nursery: trio.Nursery) -> None:
         """Take a snapshot, and save it in the background. Apply nothing until this returns."""

@@ -30,6 +30,11 @@ class Volume(MemoryStorage):
             await trio.sleep(0.1)
         await super().persist(batch)
 
+    async def save_snapshot(self, mark, data):
+        while self.hangs:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        await super().save_snapshot(mark, data)
+
 
 @asynccontextmanager
 async def counters(make_link=None, **options):
@@ -131,3 +136,17 @@ async def test_an_impatient_client_moves_on_from_a_stalled_server():
                 while not total:
                     with trio.move_on_after(0.2):
                         total = await client.do(Counter.add, 1)
+
+
+@pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
+async def test_a_snapshot_under_way_ends_when_the_disk_stalls(autojump_clock, sick):
+    """Its caller has no timeout. The next snapshot succeeds once the disk answers."""
+    async with counters() as (replicas, disks), trio.open_nursery() as nursery:
+        server = replicas[sick].server
+        disks[sick].hangs = True
+        nursery.start_soon(replicas[0].do, Counter.add, 1)
+        with trio.fail_after(5), pytest.raises(quorum.DiskStalled):
+            await server.take_snapshot()
+        disks[sick].hangs = False
+        await replicas[sick].do(Counter.add, 1)
+        assert server.applied_index <= await server.take_snapshot()
