@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
+from heapq import merge
+from itertools import islice
 from types import NoneType
 from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
 
@@ -30,6 +32,9 @@ T = TypeVar("T")
 
 _TIMESTAMP_YEARS: Final = range(1700, 2240)
 """The years in which a float has room for the microseconds of a timestamp."""
+
+_RUN_ITEMS: Final = 10_000
+"""Elements of a set that are sorted at once, which takes about as long as one turn of a thread."""
 
 
 def cattrs_hooks(kind: Any, advice: str) -> Hooks:
@@ -90,7 +95,12 @@ class _Converter(Cbor2Converter):
 
 
 def _sorted(items: Iterable[Any]) -> list[Any]:
-    return sorted(items, key=cbor2.dumps)
+    """Sort a large set in runs, because no other thread runs during one call of `sorted`."""
+    rest = iter(items)
+    runs = [sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps)]
+    while len(runs[-1]) == _RUN_ITEMS:
+        runs.append(sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps))
+    return runs[0] if len(runs) == 1 else list(merge(*runs, key=cbor2.dumps))
 
 
 def _has_unhashable_keys(kind: Any) -> bool:

@@ -16,6 +16,7 @@ from attrs import define, field
 from quorum import Config, Replicated, SnapshotFailed, command
 from quorum.machine import child_process
 from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
+from quorum.machine.conversion import Form
 from quorum.machine.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import open_cluster
 
@@ -100,6 +101,14 @@ async def test_heartbeats_continue_without_a_fork(monkeypatch):
                 await trio.sleep(0.01)
             assert 0 == leader.counters().snapshots_taken
             done.set()
+
+
+@pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
+def test_a_large_set_is_sorted_in_runs(monkeypatch, count):
+    """So the event loop runs between them. The order is that of one call of `sorted`."""
+    monkeypatch.setattr("quorum.machine.cattrs_types._RUN_ITEMS", 4)
+    words = {str(number) for number in range(count)}
+    assert sorted(words, key=int) == Form(set[str]).plain(words)
 
 
 def crash():
