@@ -9,6 +9,7 @@ from __future__ import annotations
 import locale
 import sys
 import time
+import warnings
 
 from quorum.core.messages import ENVIRONMENT_LENGTH_MAX
 
@@ -20,7 +21,7 @@ def describe_environment() -> str:
     settings = {
         "Python": f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}",
         "optimization (-O)": sys.flags.optimize,
-        "warnings (-W)": ",".join(sys.warnoptions) or "default",
+        "warnings as errors": _fatal_warnings(),
         "int_max_str_digits": sys.get_int_max_str_digits(),
         "recursion limit": sys.getrecursionlimit(),
         "time zone": f"{'/'.join(time.tzname)} {-time.timezone} s",
@@ -34,6 +35,12 @@ def describe_environment() -> str:
         settings["SQLite"] = sys.modules["sqlite3"].sqlite_version
     text = "\n".join(f"{name} {value}" for name, value in settings.items())
     return text.encode("ascii", "replace").decode()[:ENVIRONMENT_LENGTH_MAX]
+
+
+def _fatal_warnings() -> str:
+    """Name the warnings that a filter turns into exceptions, whether `-W` or a call has set it."""
+    names = {kind.__name__ for action, _, kind, *_ in warnings.filters if action == "error"}
+    return ",".join(sorted(names)) or "none"
 
 
 def _decimal_defaults() -> str:

@@ -6,6 +6,7 @@ import random
 from contextlib import asynccontextmanager, suppress
 from itertools import count, pairwise
 from typing import Any
+from warnings import catch_warnings, resetwarnings, simplefilter
 
 import pytest
 import trio
@@ -24,6 +25,7 @@ from quorum import (
 )
 from quorum.batteries import LeaseLost, Leases, Lock, hold
 from quorum.health import check
+from quorum.machine.environment import describe_environment
 from quorum.machine.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import Cluster
 from quorum.trio.remote.protocol import pack_error
@@ -441,6 +443,17 @@ async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatc
     lines = [each.getMessage() for each in caplog.records if each.event == "environment_differs"]
     assert 2 == len(lines)
     assert all("time zone 1" in line and "Python" not in line for line in lines)
+
+
+def test_warnings_that_a_call_has_made_errors_are_among_the_settings():
+    """They make a command raise on one server only, just as `-W error` does."""
+    with catch_warnings():
+        resetwarnings()
+        before = describe_environment()
+        simplefilter("ignore", UserWarning)
+        assert before == describe_environment()
+        simplefilter("error", DeprecationWarning)
+        assert "warnings as errors DeprecationWarning" in describe_environment()
 
 
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
