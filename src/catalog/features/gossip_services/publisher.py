@@ -43,6 +43,7 @@ class RecordPublisher:
         self._failed: dict[str, None] = {}
         """IDs of the services whose records did not fit."""
         self._wakeup = trio.Event()
+        self._restored = view.restoring = trio.Event()
 
     def admit(self, service: Service) -> Service:
         """Return a service as it is registered; raise `ValueError` if it may not use gossip."""
@@ -75,6 +76,9 @@ class RecordPublisher:
 
     async def run(self) -> None:
         """Publish the results of checks, and other changes without a caller, until cancelled."""
+        await self._flush()
+        self._view.restoring = None
+        self._restored.set()
         while True:
             await self._wakeup.wait()
             self._wakeup = trio.Event()

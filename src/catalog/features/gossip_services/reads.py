@@ -81,6 +81,8 @@ class MergedReads:
         view, topic = self._view, _topic_of(request)
         if request.replication == RAFT:
             return await self._servers(request)
+        if view.restoring is not None:
+            await view.restoring.wait()
         if topic not in view.indexes and not self._is_local(request):
             try:
                 if request.after is None and not view.indexes:

@@ -84,6 +84,8 @@ class GossipView:
         self._members = 0
         """The fingerprint of the living agents; it is kept only in a cluster without servers."""
         self._caught_up = False
+        self.restoring: trio.Event | None = None
+        """While the agent publishes the services on its disk: an event for the end of that."""
         self._vacant: dict[str, None] = {}
         self._waiting: dict[Topic, dict[trio.CancelScope, None]] = {}
 

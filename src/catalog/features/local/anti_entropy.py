@@ -154,7 +154,7 @@ class AntiEntropy:
             service = evolve(service, terminating=before.service.terminating)
         if service is not request.service:
             request = evolve(request, service=service)
-        if request.owner and request.owner < before.owner:
+        if request.owner and request.owner < before.owner and self._may_be_held(before):
             before.claims[request.owner] = request
             return self._index
         if (known := before.service) is not None:
@@ -206,17 +206,31 @@ class AntiEntropy:
         known = self.local.registrations.get(request.service_id)
         if known is not None and request.owner:
             self._end_claim(request.service_id, request.owner)
-        if known is None or not request.owner or (known.owner and not known.claims):
+        if known is None or not request.owner or self._was_last(known, request.owner):
             self.local.deregister(request.service_id)
         return await self._publish(request.service_id)
+
+    def _may_be_held(self, known: Registration) -> bool:
+        """Return whether the latest owner still runs, or may return after the agent's restart."""
+        return known.owner in known.claims or trio.current_time() < self._started + RETURN_SECONDS
+
+    def _was_last(self, known: Registration, owner: str) -> bool:
+        """Return whether a service has no other owner than this one, which has ended."""
+        if not known.owner or known.claims:
+            return False
+        return owner == known.owner or not self._may_be_held(known)
 
     def _define(self, request: Register) -> None:
         """Give a service the definition of this request."""
         service, owner, now = request.service, request.owner, trio.current_time()
-        known = self.local.service(service.id)
+        before = self.local.registrations.get(service.id) or Registration()
+        known = before.service
+        if known is not None and before.accepted and before.owner in before.claims:
+            before.replaced[before.owner] = known
         self.local.register(
             service, now=now, token=request.acl_token, keep=request.keep, owner=owner
         )
+        before.accepted |= before.replaced.pop(owner, None) == service
         # An owner repeats its request after each lost connection, which must not undo an override.
         if known is not None and (known.tags != service.tags or not owner):
             self.local.registrations[service.id].retagged = True
@@ -228,8 +242,11 @@ class AntiEntropy:
         known = self.local.registrations.get(service_id)
         if known is None:
             return
-        known.claims.pop(owner, None)
+        ended = known.claims.pop(owner, None)
+        known.replaced.pop(owner, None)
         if known.claims and known.owner == owner:
+            if ended is not None:  # the token of the next one may have expired
+                self._tokens.note(service_id, ended)
             with suppress(ValueError):  # another service has taken one of its checks' IDs meanwhile
                 self._define(known.claims[max(known.claims)])
             self._registrations_changed(service_id)
@@ -352,6 +369,7 @@ class AntiEntropy:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._disk.run)
             nursery.start_soon(self._run_expiry)
+            nursery.start_soon(self._forget_missing_owners)
             if self._publisher is not None:
                 nursery.start_soon(self._publisher.run)
             while self._publisher is None or not self._publisher.serverless:
@@ -359,6 +377,13 @@ class AntiEntropy:
                 await self._run_round(trio.current_time())
                 with trio.move_on_at(self._compare_at):
                     await self._wakeup.wait()
+
+    async def _forget_missing_owners(self) -> None:
+        """Let the owners that have not returned after a restart give way to the others."""
+        await trio.sleep_until(self._started + RETURN_SECONDS)
+        for key, known in list(self.local.registrations.items()):
+            if known.owner and known.owner not in known.claims:
+                self._end_claim(key, known.owner)
 
     async def _run_expiry(self) -> None:
         """Expire checks in time, also while a write waits for the servers."""

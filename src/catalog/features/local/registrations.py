@@ -51,6 +51,8 @@ class Registration:
     """The owner whose definition the service has; see `Register.owner`."""
     claims: dict[str, Register] = Factory(dict)
     """The request of each owner that has not ended. They are not saved: owners repeat them."""
+    replaced: dict[str, Service] = Factory(dict)
+    """By owner, the `accepted` definitions that those of later owners have replaced."""
     token: str = ""
     """The secret of the token by which it was registered. The catalog is written with it."""
     retagged: bool = False

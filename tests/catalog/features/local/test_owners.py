@@ -9,7 +9,9 @@ import trio
 
 import catalog
 from catalog import Service
+from catalog.features.local import anti_entropy
 from catalog.features.local.requests import Hold, Register
+from quorum.testing.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
 
@@ -68,6 +70,35 @@ async def test_a_killed_owner_gives_way_and_keeps_nothing(agent, eventually, nur
         process.cancel()
         await eventually(has(agent, OLD.port))
     assert [] == await ports(agent)
+
+
+async def test_an_owner_that_returns_replaces_a_later_one_that_was_killed(agent, autojump_clock):
+    """Both have lost their connections, and only the older one still runs."""
+    await trio.sleep(anti_entropy.RETURN_SECONDS)
+    await agent.ask(Register(NEW, owner="2"))
+    with trio.move_on_after(1):
+        await agent.ask(Hold("web", "2"))
+    await agent.ask(Register(OLD, owner="1"))
+    assert [OLD.port] == await ports(agent)
+
+
+@pytest.mark.parametrize(("returning", "left"), [("1", OLD), ("12", NEW)])
+async def test_after_a_restart_the_latest_owner_has_some_time_to_return(
+    tmp_path, autojump_clock, returning, left
+):
+    """If it was killed while the agent was down, the service gets the definition of the other."""
+    config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
+    requests = {"1": Register(OLD, owner="1"), "2": Register(NEW, owner="2")}
+    with without_threads():
+        async with catalog.open_catalog(config) as agent:
+            for request in requests.values():
+                await agent.ask(request)
+        async with catalog.open_catalog(config) as agent:
+            for owner in returning:
+                await agent.ask(requests[owner])
+                assert [NEW.port] == await ports(agent)
+            await trio.sleep(anti_entropy.RETURN_SECONDS + 1)
+            assert [left.port] == await ports(agent)
 
 
 async def test_a_registration_without_an_owner_outlasts_the_owners(agent):
