@@ -39,7 +39,7 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
-from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.queries.requests import ExecuteQuery, result_of
 from catalog.features.queries.values import QueryResult
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.mixed import GossipNames, MixedSubscription
@@ -257,8 +257,13 @@ class Catalog(Registry):
         """Return the result of a prepared query, or `None` if there is no such query.
 
         `near` is the name of a node, and replaces the setting of the query.
+
+        Raises:
+            PermissionDenied: the token may read none of the instances.
+            NoPath: none was found, and a data centre of the failover did not answer.
+
         """
-        return (await self.ask(ExecuteQuery(name, near=near, consistency=consistency))).value
+        return result_of(await self.ask(ExecuteQuery(name, near=near, consistency=consistency)))
 
     # Keys.
 

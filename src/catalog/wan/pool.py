@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from math import inf
+from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -15,6 +16,7 @@ import rumor
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.members import KnownAgents
 from catalog.cluster.metadata import MEMBER_HEALTH
+from catalog.cluster.requests import MemberHealth
 from catalog.cluster.wan_names import split, wan_name
 from catalog.config.agent import DEFAULT_CLUSTER, AgentConfig
 from catalog.errors import ProtocolError, Unavailable
@@ -23,6 +25,7 @@ from catalog.rpc.request import answers
 from catalog.wan.bridge import Steps, bridge
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan
 from catalog.wan.view import WanMember, WanView
+from rumor.snapshot import read
 
 log = logging.getLogger("catalog")
 
@@ -37,24 +40,46 @@ WAN_MEMBERS: Final = "members-wan"
 @asynccontextmanager
 async def open_pool(config: AgentConfig, network: Network, random: Random) -> AsyncIterator[Pool]:
     """Take part in the WAN gossip pool until the block ends."""
+    snapshot = None if config.data_dir is None else config.data_dir / WAN_MEMBERS
     async with network.open_gossip(
         wan_name(config.name, config.datacenter),
         config=config.gossip_wan,
         cluster=config.pool_wan,
         cluster_is_unique=config.cluster != DEFAULT_CLUSTER,
         keyring=load_keyring(config, wan=True),
-        snapshot=None if config.data_dir is None else config.data_dir / WAN_MEMBERS,
+        snapshot=snapshot,
         rejoin_after_leave=True,
         random=Random(random.getrandbits(64)),
     ) as gossip:
-        yield Pool(gossip, network, config.datacenter)
+        until = trio.current_time() + config.gossip_wan.tombstone_time
+        yield Pool(gossip, network, config.datacenter, _remembered(snapshot), until)
+
+
+def _remembered(snapshot: Path | None) -> dict[str, WanMember]:
+    """Return the members from before a restart by name, as failed ones."""
+    found = {}
+    with suppress(OSError, rumor.ProtocolError, ProtocolError):  # it is only a hint
+        for name, address in read(snapshot.read_bytes()).members.items() if snapshot else ():
+            found[name] = WanMember(name, split(name)[1], address, MemberHealth.FAILED, None)
+    return found
 
 
 class Pool:
     """The gossip agent of a server in the pool."""
 
-    def __init__(self, gossip: rumor.Agent, network: Network, datacenter: str) -> None:
+    def __init__(
+        self,
+        gossip: rumor.Agent,
+        network: Network,
+        datacenter: str,
+        remembered: Mapping[str, WanMember],
+        remembered_until: float,
+    ) -> None:
         self.gossip = gossip
+        self._missing = dict(remembered)
+        """The members of data centres that were known before the restart, and were not seen since.
+        Without them, a data centre that is down would look like one that does not exist."""
+        self._missing_until = remembered_until
         self.network = network
         self._home = datacenter
         self._view = WanView(datacenter, ())
@@ -64,7 +89,15 @@ class Pool:
         """Return a view of the pool that is at most `age` seconds old."""
         now = trio.current_time()
         if now - self._viewed_at >= age:
-            self._view, self._viewed_at = WanView(self._home, self._members()), now
+            members = list(self._members())
+            seen = {one.datacenter for one in members}
+            self._missing = {
+                name: one
+                for name, one in self._missing.items()
+                if one.datacenter not in seen and now < self._missing_until
+            }
+            self._view = WanView(self._home, (*members, *self._missing.values()))
+            self._viewed_at = now
         return self._view
 
     @answers(Datacenters)
@@ -80,6 +113,8 @@ class Pool:
     @answers(ForceLeaveWan)
     async def force_leave(self, request: ForceLeaveWan) -> None:
         """Declare that a failed server has left; raise `ValueError` for any other."""
+        if request.name in self.view().seen and self._missing.pop(request.name, None):
+            return
         try:
             await self.gossip.dismiss(request.name)
         except rumor.AgentClosed as error:

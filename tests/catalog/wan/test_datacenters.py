@@ -11,14 +11,24 @@ import pytest
 import trio
 
 import rumor
-from catalog import Agent, MemberHealth, NoPath, Service, StartError, Unavailable, View, connect
+from catalog import (
+    Agent,
+    AgentConfig,
+    MemberHealth,
+    NoPath,
+    Service,
+    StartError,
+    Unavailable,
+    View,
+    connect,
+)
 from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
 from catalog.errors import NoServers
 from catalog.features.services.reconcile import SERVERS
 from catalog.rpc.connections import open_connections
 from catalog.wan.pool import WAN_MEMBERS
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
-from rumor.snapshot import read
+from rumor.snapshot import MAGIC, Snapshot, pack, read
 
 LOCAL = rumor.Config.local()
 ALIVE, FAILED, LEFT = MemberHealth.ALIVE, MemberHealth.FAILED, MemberHealth.LEFT
@@ -136,6 +146,17 @@ async def test_a_restarted_server_rejoins_without_seeds(agents, pair, until, cra
     found = await one.at("b").get("k")
     assert found is not None
     assert b"v" == found.value
+
+
+async def test_a_data_centre_that_is_down_still_exists_after_a_restart(agents):
+    """Otherwise DNS would deny its names, and prepared queries would report no instances there."""
+    saved = Snapshot(AgentConfig("s1").pool_wan, "s1.a", {"s2.b": ("127.0.0.1", 1)})
+    (agents.directory / "s1").mkdir()
+    (agents.directory / "s1" / WAN_MEMBERS).write_bytes(MAGIC + pack(saved.compact()))
+    agent = await agents.start_server("s1", bootstrap_expect=1, **settings("a"))
+    assert {"s1.a": ALIVE, "s2.b": FAILED} == await healths(agent)
+    await agent.ask(ForceLeaveWan("s2.b"))
+    assert {"s1.a": ALIVE} == await healths(agent)
 
 
 @pytest.mark.long

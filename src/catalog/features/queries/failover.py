@@ -1,7 +1,8 @@
 """Execution of prepared queries, with failover to other data centres.
 
 If a query finds no instance in its own data centre, others are asked one after the other until one
-has an instance. They receive the query itself, and need not know it.
+has an instance. They receive the query itself, and need not know it. If none has one, and one of
+them could not be asked, the query fails: an empty result would say that there is no instance.
 
 A query that waits for a change only waits for changes in its own data centre.
 """
@@ -29,6 +30,8 @@ from catalog import (
     evolve_unchecked,
     unpacked,
 )
+from catalog.cluster.requests import MemberHealth
+from catalog.errors import NoPath
 from catalog.features.queries.requests import ExecuteQuery, RunQuery
 from catalog.features.queries.table import QUERY_TABLE
 from catalog.features.queries.values import Failover, QueryResult
@@ -65,6 +68,9 @@ async def execute(
         random: shuffles the instances unless they are sorted by distance.
         token_of: returns the token of the query with an ID, which results do not contain.
 
+    Raises:
+        NoPath: no instance was found, and a data centre that may have one did not answer.
+
     """
     reply: Reply[QueryResult | None] = await here(request)
     if reply.value is None:
@@ -72,24 +78,44 @@ async def execute(
     result = evolve(reply.value, datacenter=datacenter)
     failover = result.query.service.failover
     if not result.instances and failover != Failover():
-        known = await _soon(anywhere, Datacenters()) or ()
         there = RunQuery(
             result.query.service,
             consistency=request.consistency,
             max_stale=request.max_stale,
             acl_token=token_of(result.query.id) or request.acl_token,
         )
-        for tried, name in enumerate(candidates(failover, known, datacenter), 1):
-            result = evolve(result, failovers=tried)
-            found = await _soon(anywhere, evolve(there, datacenter=name))
-            if found is not None and found.value:
-                result = evolve(result, instances=found.value, near="", datacenter=name)
-                reply = evolve(reply, age=found.age, known_leader=found.known_leader)
-                break
+        reply = await _fail_over(evolve(reply, value=result), there, anywhere)
+        assert reply.value is not None, "the query exists"
+        result = reply.value
     if not result.near:
         mixed = random.sample(result.instances, len(result.instances))
         result = evolve(result, instances=tuple(mixed))
     return evolve(reply, value=result)
+
+
+async def _fail_over(local: Reply[Any], there: RunQuery, ask: Ask) -> Reply[Any]:
+    """Return the local reply with the instances of the first other data centre that has any."""
+    result, failover, filtered = local.value, there.service.failover, local.filtered
+    known = await _soon(ask, Datacenters())
+    if known is None:
+        raise NoPath("the query has no local instance, and the other data centres are not known")
+    away = [one.name for one in _wanted(failover, known, result.datacenter) if _has_failed(one)]
+    for tried, name in enumerate(candidates(failover, known, result.datacenter), 1):
+        result = evolve(result, failovers=tried)
+        found = await _soon(ask, evolve(there, datacenter=name))
+        if found is None:
+            away.append(name)
+        elif found.value:
+            result = evolve(result, instances=found.value, near="", datacenter=name)
+            return evolve(found, value=result, index=local.index)
+        else:
+            filtered |= found.filtered
+    if away:
+        raise NoPath(
+            f"it is not known whether the query has an instance, because there is no answer from "
+            f"{', '.join(away)}; try again later"
+        )
+    return evolve(local, value=result, filtered=filtered)
 
 
 def candidates(failover: Failover, known: Iterable[Datacenter], here: str) -> list[str]:
@@ -101,9 +127,19 @@ def candidates(failover: Failover, known: Iterable[Datacenter], here: str) -> li
         here: the data centre that has no instance.
 
     """
+    return [one.name for one in _wanted(failover, known, here) if _lives(one)]
+
+
+def _wanted(failover: Failover, known: Iterable[Datacenter], here: str) -> list[Datacenter]:
     others = {one.name: one for one in known if one.name != here}
     wanted = [*list(others)[: failover.nearest_n], *failover.datacenters]
-    return [name for name in dict.fromkeys(wanted) if name in others and _lives(others[name])]
+    return [others[name] for name in dict.fromkeys(wanted) if name in others]
+
+
+def _has_failed(datacenter: Datacenter) -> bool:
+    """Return whether no server there is alive, although not all of them have left."""
+    healths = [server.member.health for server in datacenter.servers]
+    return MemberHealth.FAILED in healths and not _lives(datacenter)
 
 
 def _lives(datacenter: Datacenter) -> bool:
@@ -173,6 +209,7 @@ class QueryPermissions(Part):
         if query.token:
             reader = await self._server.node.guard.caller(evolve(request, acl_token=query.token))
             query = evolve_unchecked(query, token=HIDDEN)
+        reader.disclose()
         result = evolve_unchecked(
             reply.value, query=query, instances=reader.visible(reply.value.instances)
         )

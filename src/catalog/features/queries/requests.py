@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import FILTERED, READ, Need, Query, request
+from catalog import FILTERED, READ, Need, PermissionDenied, Query, Reply, request
 from catalog.features.coordinates.table import COORDINATE_TABLE
 from catalog.features.queries.table import QUERY_TABLE, chosen, resolve
 from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
@@ -88,6 +88,17 @@ class ExecuteQuery(Query[QueryResult | None]):
         return near if near and db[COORDINATE_TABLE].get(near) else ""
 
 
+def result_of(reply: Reply[QueryResult | None]) -> QueryResult | None:
+    """Return the result of a query; raise `PermissionDenied` if all instances are hidden."""
+    result = reply.value
+    if reply.filtered and result is not None and not result.instances:
+        raise PermissionDenied(
+            "Permission denied: the token may not read the instances of this query; it needs "
+            "'service:read' on their name, and 'node:read' on their nodes"
+        )
+    return result
+
+
 @request(needs=FILTERED)
 @frozen
 class ExplainQuery(Query[PreparedQuery | None]):
@@ -109,4 +120,5 @@ class RunQuery(Query[tuple[Instance, ...]]):
 
     def run(self, db: Store) -> tuple[Instance, ...]:
         """See `Query.run`."""
+        self.caller.disclose()
         return tuple(chosen(self.service, db[SERVICE_TABLE].view(self.service.service).instances))

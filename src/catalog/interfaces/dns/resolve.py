@@ -21,7 +21,7 @@ from dns.rdatatype import RdataType
 
 from catalog import Catalog, Consistency, Unavailable
 from catalog.cluster.requests import MemberHealth, Members, Role
-from catalog.features.queries.requests import ExecuteQuery
+from catalog.features.queries.requests import ExecuteQuery, result_of
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import (
     GetNode,
@@ -264,7 +264,7 @@ class Resolver:
 
     async def _query(self, name: str, kind: RdataType, client: str) -> Found | None:
         request = ExecuteQuery(name, address=client, consistency=Consistency.STALE)
-        result = (await self._catalog.ask(request)).value
+        result = result_of(await self._catalog.ask(request))
         if result is None or not result.instances:
             return None
         instances = result.instances

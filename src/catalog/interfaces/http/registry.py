@@ -14,6 +14,7 @@ from attrs import evolve, has
 
 from catalog import Applied, Command, Consistency, Query, Reply, Write, evolve_unchecked
 from catalog.errors import Refused
+from catalog.features.queries.requests import ExecuteQuery
 from catalog.features.services.queries import Lookup, ServiceQuery
 from catalog.interfaces.filters import Fields, parse_filter
 from catalog.interfaces.http.endpoint import Call
@@ -59,7 +60,7 @@ def _headers(options: Options, request: Query[T], reply: Reply[T]) -> Headers:
         effective="stale" if options.stale else "consistent" if options.consistent else "leader",
     )
     # Without a token, only a lookup says that there is more: an empty one misleads its reader.
-    if reply.filtered and (options.token or isinstance(request, Lookup)):
+    if reply.filtered and (options.token or isinstance(request, Lookup | ExecuteQuery)):
         headers[b"x-consul-results-filtered-by-acls"] = b"true"
     if options.cached:
         headers[b"x-cache"] = b"HIT" if reply.cached else b"MISS"

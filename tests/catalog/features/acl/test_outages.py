@@ -15,7 +15,7 @@ import trio
 from attrs import evolve
 from dns.rcode import Rcode
 
-from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
+from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck, Write
 from catalog.api import ScopedCatalog
 from catalog.errors import TokenNotFound, Unavailable
 from catalog.features.acl import resolver, server
@@ -25,8 +25,10 @@ from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
 from catalog.features.local.registrar import Registrar
 from catalog.features.local.registrations import LocalState
-from catalog.features.local.requests import Hold, LocalServices
+from catalog.features.local.requests import Deregister, Hold, LocalServices, Register
 from catalog.features.local.tokens import TokenWriter
+from catalog.features.queries.table import SetQuery
+from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.interfaces.dns.server import DnsServer
 from catalog.interfaces.dns.settings import DnsSettings
 from catalog.interfaces.http.app import build_app
@@ -220,6 +222,40 @@ async def test_holding_a_service_needs_the_permission_to_write_it(cluster, autoj
     await user(cluster, "c1", ROOT).register(Service("web"))
     with pytest.raises(PermissionDenied):
         await cluster.nodes["c1"].ask(Hold("web", "1"))
+
+
+@pytest.mark.parametrize("secret", ["", "nodes"], ids=["anonymous", "token"])
+async def test_a_prepared_query_says_that_its_instances_are_hidden(autojump_clock, cluster, secret):
+    """It does so in the same ways as a lookup."""
+    await create(cluster, READ_NODES, "nodes")
+    root, caller = user(cluster, "s1", ROOT), user(cluster, "c1", secret)
+    await root.register(Service("web"))
+    await root.ask(Write(SetQuery(PreparedQuery("id", QueryService("web"), "any-web"))))
+    with pytest.raises(PermissionDenied):
+        await caller.execute_query("any-web")
+    server = DnsServer(caller, datacenter="dc1", settings=DnsSettings(), random=Random(1))
+    response = await server.respond(dns.message.make_query("any-web.query.consul", "A").to_wire())
+    assert Rcode.SERVFAIL == dns.message.from_wire(response or b"").rcode()
+    transport = httpx.ASGITransport(build_app(Site(user(cluster, "c1", ""), "c1", "dc1")))
+    async with httpx.AsyncClient(transport=transport, headers={"X-Consul-Token": secret}) as http:
+        found = await http.get("http://agent/v1/query/any-web/execute")
+    assert "true" == found.headers["X-Consul-Results-Filtered-By-ACLs"]
+
+
+@pytest.mark.parametrize("end", ["deregistered", "killed"])
+async def test_an_owner_whose_token_has_ended_gets_its_service_back(autojump_clock, cluster, end):
+    """After a rollback the catalog has the port of the old release, and not the dead one."""
+    token = await create(cluster, WRITE_WEB, "old")
+    await create(cluster, WRITE_WEB, "new")
+    old, new = user(cluster, "c1", "old"), user(cluster, "c1", "new")
+    async with old.registered(Service("web", port=1)):
+        await new.ask(Register(Service("web", port=2), owner="9"))
+        await delete(cluster, token)
+        with trio.move_on_after(1):
+            await new.ask(Hold("web", "9") if end == "killed" else Deregister("web", owner="9"))
+        await trio.sleep(5)
+        found = await user(cluster, "s1", ROOT).lookup("web")
+        assert [1] == [one.service.port for one in found.instances]
 
 
 @pytest.mark.parametrize("replication", ["raft", "gossip"])

@@ -143,20 +143,27 @@ async def test_a_data_centre_that_does_not_answer_is_passed_over(fault, autojump
 
 async def test_without_any_instance_the_result_is_empty_and_local():
     """It says how many were asked."""
-    world = World(Failover(9), {"home": (), "near": (), "far": ()})
+    world = World(Failover(1, ("far", "nowhere")), {"home": (), "near": (), "far": ()})
 
     result = (await world.execute()).value
 
     assert ("home", 2, ()) == (result.datacenter, result.failovers, result.instances)
 
 
-async def test_without_a_list_of_data_centres_the_result_is_local():
-    """The result is empty, and not an error."""
-    world = World(Failover(9), {"home": ()}, lost=True)
-
-    result = (await world.execute()).value
-
-    assert ("home", 0, ()) == (result.datacenter, result.failovers, result.instances)
+@pytest.mark.parametrize(
+    "world",
+    [
+        World(Failover(9), {"home": ()}, lost=True),
+        World(Failover(1), {"home": (), "near": NoPath("cut")}),
+        World(Failover(1, ("far",)), {"home": (), "near": 60.0, "far": ()}),
+        World(Failover(2), {"home": (), "near": ()}),
+    ],
+    ids=["no list", "no path", "no answer", "failed"],
+)
+async def test_a_data_centre_that_is_away_is_not_one_without_instances(world, autojump_clock):
+    """The query fails, because an empty result would make load balancers drop all instances."""
+    with pytest.raises(NoPath):
+        await world.execute()
 
 
 async def test_the_query_is_forwarded_with_its_consistency_mode():
