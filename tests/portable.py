@@ -141,7 +141,7 @@ async def test_a_datagram_to_a_closed_port_does_not_stop_gossip():
     """Windows reports the refusal as an error of the sender's next receive."""
     port = await open_sockets(("127.0.0.1", 0))
     for _ in range(3):
-        port.send_nowait(b"lost", ("127.0.0.1", *free_ports(1)))
+        port.send_nowait(b"lost", ("127.0.0.1", free_ports(1)[0]))
     await trio.sleep(0.1)
     port.send_nowait(b"heard", port.address)
     heard = None

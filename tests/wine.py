@@ -35,6 +35,9 @@ TRIO_QUESTION: Final = "which=WSAIoctls.SIO_BSP_HANDLE_SELECT"
 TRIO_REPLACEMENT: Final = "which=WSAIoctls.SIO_BASE_HANDLE"
 """Trio asks whether other software intercepts sockets, with a request that Wine 8 lacks."""
 
+WITHOUT_COPY_FILE: Final = "import _winapi; del _winapi.CopyFile2\n"
+"""Wine 8 lacks this function, and `shutil` works without it."""
+
 
 def main(arguments: list[str] | None = None) -> int:
     """Build the installation unless it exists, and return the exit status of pytest."""
@@ -64,6 +67,7 @@ def install(home: Path) -> None:
     sockets = packages / "trio" / "_core" / "_io_windows.py"
     sockets.write_text(sockets.read_text().replace(TRIO_QUESTION, TRIO_REPLACEMENT))
     (home / "DLLs" / "_wmi.pyd").unlink()  # it crashes Wine 8, and `platform` works without it
+    (packages / "wine.pth").write_text(WITHOUT_COPY_FILE)
     definition = home / "bcryptprimitives.def"
     definition.write_text(RANDOM_LIBRARY)
     call("ld", "-m", "i386pep", "--shared", "-e0", "-o", definition.with_suffix(".dll"), definition)

@@ -154,12 +154,13 @@ class Draft:
         name = name or snapshot_name(self._mark)
         finish(self._disk, self._file, self._path, name, sync=self._sync)
         self._saved = True
+        self.discard()  # on Windows a removed file keeps its name for as long as it is open
 
     def discard(self) -> None:
         """Close the file, and remove it if it was not saved. Further calls do nothing."""
-        if self._file is not None:
-            self._file.close()
-            self._file = None
+        file, self._file = self._file, None
+        if file is not None:
+            file.close()
             if not self._saved:
                 with suppress(OSError):
                     self._disk.remove(self._path)  # a full disk needs the space
