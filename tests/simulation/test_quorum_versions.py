@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from random import Random
 
 import pytest
@@ -100,7 +99,6 @@ def test_replicas_switch_together_while_servers_come_and_go():
 
 def test_an_upgrade_without_the_version_check_stops_a_server(monkeypatch: pytest.MonkeyPatch):
     """Without the check a server receives a version that it does not support."""
-    anything: Callable[[object], int] = lambda _: 99
-    monkeypatch.setattr(versions, "understood", anything)
+    monkeypatch.setattr(versions, "_too_old", lambda *_: "")
     with pytest.raises(MachineTooOld):
         [rolled(seed) for seed in range(1, 13)]

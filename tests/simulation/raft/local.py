@@ -124,9 +124,9 @@ class Outcome:
 
 
 def fork(value: Any) -> Any:
-    """A copy that shares what cannot change: whatever has a hash, and runs of entries."""
+    """A copy that shares what cannot change: whatever hashes by value, and runs of entries."""
     kind = type(value)
-    if kind.__hash__ is not None or kind is Entries:
+    if kind is not State and (kind.__hash__ is not None or kind is Entries):
         return value
     if kind is dict:
         return {key: fork(item) for key, item in value.items()}
