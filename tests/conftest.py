@@ -15,6 +15,7 @@ import tempfile
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -125,14 +126,21 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+WITHOUT_WHEELS = {"re2": "quorumkit[patterns]", "grpc": "named 'grpc'", "psycopg2": "'psycopg2'"}
+"""Modules that have no wheels for a free-threaded Python, with a part of the error for each."""
+
+
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Skip a test that fails for lack of RE2, which has no wheel for a free-threaded Python."""
+def pytest_runtest_makereport() -> Generator[None, Any, Any]:
+    """Skip a test or a file that fails because one of these modules is not installed."""
     report = yield
-    if report.failed and not find_spec("re2") and "quorumkit[patterns]" in report.longreprtext:
-        report.outcome = "skipped"
-        report.longrepr = (report.location[0], 0, "it needs the extra `patterns`")
+    for module, error in WITHOUT_WHEELS.items():
+        if report.failed and not find_spec(module) and error in report.longreprtext:
+            report.outcome, report.longrepr = "skipped", (report.fspath, 0, f"it needs {module}")
     return report
+
+
+pytest_make_collect_report = pytest_runtest_makereport
 
 
 def pytest_report_header() -> str:

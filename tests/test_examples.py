@@ -11,7 +11,6 @@ import ast
 import subprocess
 import sys
 import textwrap
-from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -35,8 +34,6 @@ PROMISES = {path: lines for path in FILES if (lines := promised(path)) is not No
 @pytest.mark.parametrize("path", PROMISES, ids=lambda path: str(path.relative_to(EXAMPLES)))
 def test_an_example_prints_what_it_promises(path):
     """It also exits by itself, with warnings treated as errors."""
-    if path.name == "grpc_client.py" and not find_spec("grpc"):
-        pytest.skip("grpcio has no wheel for a free-threaded Python")
     target = path.parent if path.name == "__main__.py" else path
     line = [sys.executable, "-W", "error", str(target)]
     done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
