@@ -249,11 +249,13 @@ PROGRAM = """
     main = os.getpid()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # who began us may ignore it
 """
+FORK_WARNING = "ignore:This process:DeprecationWarning"
+"""From 3.12 on, Python warns when a process with threads forks, as some of the programs do."""
 
 
 def run_program(text, *, interrupt=False):
     """Run this after `PROGRAM`, optionally with SIGINT; return its output and status."""
-    line = [sys.executable, "-W", "error", "-c", dedent(PROGRAM) + dedent(text)]
+    line = [sys.executable, "-W", "error", "-W", FORK_WARNING, "-c", dedent(PROGRAM) + dedent(text)]
     with subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as one:
         first = ""
         try:
