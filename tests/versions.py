@@ -42,6 +42,7 @@ QUICK: Final = (
     "tests/rumor/wire/test_codec.py",
     "tests/catalog/balancer/test_adapters.py",
     "tests/catalog/interfaces/cli/test_arguments.py",
+    "tests/catalog/interfaces/cli/test_keys.py",
     "tests/catalog/interfaces/cli/test_setup.py",
     "tests/catalog/interfaces/dns/test_dns.py",
     "tests/catalog/interfaces/http/test_connection.py",
