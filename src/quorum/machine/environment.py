@@ -39,7 +39,8 @@ def describe_environment() -> str:
 
 def _fatal_warnings() -> str:
     """Name the warnings that a filter turns into exceptions, whether `-W` or a call has set it."""
-    names = {kind.__name__ for action, _, kind, *_ in warnings.filters if action == "error"}
+    kinds = (kind for action, _, kind, *_ in warnings.filters if action == "error")
+    names = {getattr(kind, "__name__", str(kind)) for kind in kinds}  # it may be a tuple
     return ",".join(sorted(names)) or "none"
 
 
