@@ -113,7 +113,8 @@ class Pool:
     @answers(ForceLeaveWan)
     async def force_leave(self, request: ForceLeaveWan) -> None:
         """Declare that a failed server has left; raise `ValueError` for any other."""
-        if request.name in self.view().seen and self._missing.pop(request.name, None):
+        if request.name in self.view().seen and request.name in self._missing:
+            del self._missing[request.name]
             return
         try:
             await self.gossip.dismiss(request.name)

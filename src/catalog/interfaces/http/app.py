@@ -260,6 +260,8 @@ class App:
         path, method = scope["path"].removeprefix(scope.get("root_path", "")), scope["method"]
         match = self._paths.fullmatch(path)
         if match is None or (group := match.lastindex) is None:
+            if path == "/v1/kv":  # as in `curl -L .../v1/kv?recurse`
+                return Response(status=301, headers={b"location": b"kv/?" + scope["query_string"]})
             return self._pages.respond(path, scope)
         handlers, name, is_local = self._routes[group - 1]
         if (handler := handlers.get(method)) is None:

@@ -187,6 +187,12 @@ async def test_a_wrong_method_gets_the_allowed_ones(web):
     assert (200, "OPTIONS,GET,PUT,DELETE") == (answer.status_code, answer.headers["Allow"])
 
 
+async def test_the_keys_are_found_without_the_last_slash(web):
+    """Consul redirects this path."""
+    await web.put("kv/a", content=b"1")
+    assert ["a"] == (await web.get("kv?keys", follow_redirects=True)).json()
+
+
 async def test_the_root_path_exists(web):
     """Health checks of Consul itself use it."""
     assert 200 == (await web.get("http://agent/")).status_code
