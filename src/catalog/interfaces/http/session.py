@@ -5,7 +5,12 @@ from __future__ import annotations
 import uuid
 from typing import Any, Final
 
+import trio
+
 from catalog.cluster.requests import Info
+from catalog.errors import Refused
+from catalog.features.kv.locks import SETTLE_SECONDS
+from catalog.features.services.commands import UNKNOWN_NODE
 from catalog.features.sessions.table import (
     CreateSession,
     DestroySession,
@@ -18,7 +23,7 @@ from catalog.interfaces.http import field_names, to_json
 from catalog.interfaces.http.bodies import Fields, read_fields
 from catalog.interfaces.http.endpoint import Call
 from catalog.interfaces.http.errors import HttpError
-from catalog.interfaces.http.registry import read, respond_list, write
+from catalog.interfaces.http.registry import apply, read, respond_list, write
 from catalog.interfaces.http.responses import Response
 
 SECONDS_BELOW: Final = 1000
@@ -26,6 +31,7 @@ SECONDS_BELOW: Final = 1000
 TTL_SECONDS_MIN: Final = 10.0
 TTL_SECONDS_MAX: Final = 86400.0
 """Consul's limits."""
+RETRY_SECONDS: Final = 0.1
 MISSING: Final = "Missing session"
 
 
@@ -36,7 +42,12 @@ async def create(call: Call) -> Response:
         call.site.name if call.is_here else (await call.ask(Info())).name
     )
     new = Session(str(uuid.uuid4()), node, **_settings(fields))
-    await write(call, CreateSession(new))
+    # Clients begin as soon as there is a leader, which may not have registered this agent yet.
+    give_up = trio.current_time() + (0.0 if "Node" in fields else SETTLE_SECONDS)
+    while not (applied := await apply(call, CreateSession(new))).ok:
+        if applied.refusal != UNKNOWN_NODE or trio.current_time() >= give_up:
+            raise Refused(applied)
+        await trio.sleep(RETRY_SECONDS)
     return call.json({"ID": new.id})
 
 

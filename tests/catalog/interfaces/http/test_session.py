@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import count
+
+from catalog.features.services.commands import require_node
+
 KEYS = {
     "ID",
     "Name",
@@ -37,6 +41,19 @@ async def test_a_session_has_consuls_fields_and_defaults(web):
         found["LockDelay"],
     )
     assert ["serfHealth"] == found["NodeChecks"]
+
+
+async def test_a_session_waits_until_its_own_agent_is_in_the_catalog(web, monkeypatch):
+    """Consul's Go client takes a lock just after the first election. Another node must exist."""
+    lookups = count()
+
+    def appears_late(db, name):
+        return require_node(db, name if next(lookups) else "not-yet")
+
+    monkeypatch.setattr("catalog.features.sessions.table.require_node", appears_late)
+
+    assert await create(web)
+    assert 500 == (await web.put("session/create", json={"Node": "nobody"})).status_code
 
 
 async def test_all_settings_of_a_session_are_stored(web):
