@@ -10,6 +10,7 @@ recently ends first.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Final, TypeAlias
@@ -17,7 +18,16 @@ from typing import Any, Final, TypeAlias
 import trio
 from attrs import define, evolve
 
-from catalog import Ask, Direct, Multiplexer, PermissionDenied, Reply, Request, Unavailable
+from catalog import (
+    Ask,
+    CatalogError,
+    Direct,
+    Multiplexer,
+    PermissionDenied,
+    Reply,
+    Request,
+    Unavailable,
+)
 from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.queries import Lookup
 from catalog.features.services.subscription import Subscription
@@ -32,6 +42,8 @@ RETRY_SECONDS: Final = 10.0
 """The interval for checking whether an idle copy can be dropped."""
 IDLE_SECONDS: Final = 600.0
 """Time after the last lookup at which a copy ends."""
+FIRST_COPY_SECONDS: Final = 0.25
+"""The first lookup waits up to this long for the copy, so that the second one finds it."""
 
 
 @define
@@ -76,16 +88,21 @@ class LookupCache:
         assert request.max_age is not None, "it accepts a cached result"
         if request.near or request.node_meta or request.after is not None:
             return await self._uncached(request)
-        mine = self._copy((request.datacenter, request.name, request.acl_token))
+        key = (request.datacenter, request.name, request.acl_token)
+        is_first, mine = key not in self._copies, self._copy(key)
         if mine.known and (mine.age <= request.max_age or not mine.connected):
             await trio.lowlevel.checkpoint()
             return _answer(mine, request)
         try:
-            return await self._uncached(request)
+            reply = await self._uncached(request)
         except Unavailable:
             if not mine.known:
                 raise
             return _answer(mine, request)
+        if is_first and not mine.known:
+            with trio.move_on_after(FIRST_COPY_SECONDS), suppress(CatalogError, ValueError):
+                await anext(mine, None)
+        return reply
 
     async def _uncached(self, request: Lookup) -> Reply[View]:
         reply: Reply[View] = await self._ask(evolve(request, max_age=None))

@@ -74,6 +74,19 @@ async def test_only_the_first_lookup_asks(cached, servers, autojump_clock):
     assert [Lookup("web")] == servers.lookups
 
 
+async def test_the_second_lookup_finds_the_copy_at_once(servers, nursery, autojump_clock):
+    """Consul's clients expect that, even if the subscription is answered after the lookup."""
+
+    async def ask(request):
+        await trio.sleep(0 if isinstance(request, Lookup) else 0.01)
+        return await servers(request)
+
+    cached = LookupCache(ask, nursery, Random(1))
+    replies = [await cached.lookup(Lookup("web", max_age=60.0)) for _ in range(2)]
+
+    assert [False, True] == [reply.cached for reply in replies]
+
+
 async def test_a_copy_that_is_too_old_is_not_used_while_servers_answer(
     cached, servers, autojump_clock
 ):
