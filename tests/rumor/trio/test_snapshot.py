@@ -306,7 +306,7 @@ async def test_a_snapshot_that_cannot_be_used_is_refused_at_the_start(
         (tmp_path / "other", "not a member snapshot"),
         (tmp_path / "bob", "belongs to 'bob'"),
         (tmp_path / "no" / "such" / "directory", "No such file"),
-        (tmp_path, "directory"),
+        (tmp_path, "name a file to write"),
     ):
         with pytest.raises(ConfigError, match=words):
             async with open_agent("ada", open_port=port, snapshot=path):

@@ -66,7 +66,7 @@ class Datacenter:
     async def wait_offered(self) -> None:
         """Wait until all its providers are healthy."""
         async with (
-            catalog.connect(self.address) as client,
+            catalog.connect(self.address, wait=True) as client,
             client.subscribe("words") as words,
         ):
             async for _ in words:
@@ -76,7 +76,7 @@ class Datacenter:
 
     async def wait_joined(self, count: int) -> None:
         """Wait until it knows all servers of this many data centres."""
-        async with catalog.connect(self.address) as client:
+        async with catalog.connect(self.address, wait=True) as client:
             while True:
                 found = await client.ask(Datacenters())
                 if [len(one.servers) for one in found] == [self.cluster.size] * count:

@@ -116,7 +116,7 @@ async def offer(agent: str, server: WordServer, address: Address, interval: floa
             ),
         ),
     )
-    async with catalog.connect(agent) as client:
+    async with catalog.connect(agent, wait=True) as client:
         with contextlib.suppress(catalog.Unavailable, catalog.Indeterminate):
             await client.register(service)  # after an error the agent retries by itself
         await trio.sleep_forever()

@@ -43,7 +43,7 @@ async def count_lost(
             found = await _get(there, key, consistency)
             lost += found != value  # separate from the await, or `lost` would be read too early
 
-    async with catalog.connect(address) as client, trio.open_nursery() as nursery:
+    async with catalog.connect(address, wait=True) as client, trio.open_nursery() as nursery:
         for _ in range(READERS):
             nursery.start_soon(read, client.at(datacenter))
     return lost

@@ -258,7 +258,7 @@ class WanStory:
             lost = await count_lost(written, place.address)
             scene.summary.lost_writes += lost
             scene.check(lost == 0, f"{lost} of {len(written)} writes are lost in {place.name}")
-            async with catalog.connect(place.address) as client:
+            async with catalog.connect(place.address, wait=True) as client:
                 keys = await client.keys("demo/")
             foreign = [key for key in keys if not key.startswith(f"demo/{place.name}-")]
             scene.check(not foreign, f"{place.name} has {len(foreign)} keys of other data centres")
