@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 import os
 import re
-import select
 import shlex
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 UNITS = Path(__file__).resolve().parents[1] / "deploy"
@@ -21,6 +21,8 @@ HOME = Path(os.environ["RUNBOOK_HOME"])
 """For `NAME.pid` and `NAME.log` of each unit."""
 PLACES: dict[str, str] = json.loads(os.environ["RUNBOOK_PLACES"])
 """Text substitutions for the unit files."""
+ENDED = re.compile(r"State:\tZ.*Threads:\t1\n", re.DOTALL)
+"""A process that waits for its parent. Not every Python has `os.pidfd_open`, which would tell."""
 
 
 def start(name: str) -> None:
@@ -52,10 +54,11 @@ def stop(name: str, how: int = signal.SIGTERM) -> None:
     """Stop a unit that runs, and wait until it has ended."""
     try:
         path = HOME / f"{name}.pid"
-        process = os.pidfd_open(int(path.read_text()))
+        process = int(path.read_text())
         path.unlink()
-        signal.pidfd_send_signal(process, how)
-        select.select([process], [], [])
+        os.kill(process, how)
+        while not ENDED.search(Path(f"/proc/{process}/status").read_text()):
+            time.sleep(0.01)
     except (FileNotFoundError, ProcessLookupError):
         return
 
