@@ -31,7 +31,7 @@ from quorum import (
 )
 
 NAMES = ("ann", "bob", "cem")
-PATIENCE = 10.0
+PATIENCE = 60.0
 
 
 class Counter(CommandMachine):

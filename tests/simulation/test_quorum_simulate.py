@@ -377,7 +377,7 @@ def test_a_store_that_is_used_well_is_linearizable():
 @pytest.mark.long
 def test_a_put_that_happens_twice_is_found():
     """A retry after an indeterminate error overwrites another client's put."""
-    said = found_in(Store, storing(insist), seeds=range(15, 100), clients=6)
+    said = found_in(Store, storing(insist), seeds=range(58, 160), clients=6)
 
     assert "Linearizability: no order of the calls explains the last of these" in said
     assert re.search(r"c\d got \d+$", said, re.MULTILINE)

@@ -244,7 +244,7 @@ def test_a_thread_notices_the_loss_while_the_trio_thread_is_busy():
     """`check` looks at the clock itself."""
 
     def wait_for_loss(token):
-        for _ in range(3000):
+        for _ in range(600):
             time.sleep(0.01)
             token.check()
 

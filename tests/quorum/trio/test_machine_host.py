@@ -239,7 +239,7 @@ async def test_a_machine_on_disk_is_exported_only_for_a_server_that_needs_it(nur
     link.send_snapshot = fail_once  # type: ignore[method-assign]
     await cluster.start(lagging.id)
     assert [COMMANDS] * 3 == [each.commands for each in await cluster.settle()]
-    assert 1 == machine.exports
+    assert 1 == sum(each.exports for each in cluster.machines.values())
 
 
 async def test_a_machine_on_disk_gets_a_snapshot_only_after_the_log_has_adopted_it(

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from catalog import Agent, AgentConfig, Consistency, open_catalog
-from catalog.interfaces.demo import cluster as cluster_module
+from catalog.interfaces.demo import site
 from catalog.interfaces.demo.cluster import Cluster
 from catalog.interfaces.demo.load import Ledger, Writer, value_of
 from catalog.interfaces.demo.processes import Supervisor
@@ -81,9 +81,7 @@ async def test_a_port_that_was_taken_meanwhile_is_replaced(
         stranger.listen()
         taken = stranger.getsockname()[1]
         ports = [free_port(), taken]
-        monkeypatch.setattr(
-            cluster_module, "free_port", lambda _: ports.pop(0) if ports else free_port()
-        )
+        monkeypatch.setattr(site, "free_port", lambda: ports.pop(0) if ports else free_port())
         cluster = Cluster(supervisor, Scene(), size=3)
         with trio.fail_after(LIMIT_SECONDS):
             await cluster.start()
