@@ -19,7 +19,7 @@ import trio
 
 from benchmarks.cluster import OURS, Program, add_against, open_cluster
 from benchmarks.reads import KINDS
-from benchmarks.show import Progress, finish, machine, parser_for, spread
+from benchmarks.show import Progress, finish, parser_for, spread
 
 WORKLOADS = [
     *[("read", callers) for callers in (1, 16, 256)],
@@ -44,14 +44,14 @@ def main(argv: list[str] | None = None) -> None:
     parser.add_argument("--runs", type=int, default=7)
     parser.add_argument("--seconds", type=float, default=1.0, help="measured for each workload")
     options = parser.parse_args(argv)
-    note = machine()
+    note = ""
     if options.quick:
         options.runs, options.seconds = 1, 0.05
     elif not options.against:
         try:
             options.against = [Program.parse("hashicorp")]
         except argparse.ArgumentTypeError as error:
-            note += f"\nThere is no comparison: {error}"
+            note = f"There is no comparison: {error}"
     rows = summary(trio.run(measure, options), options.against)
     finish("compare", rows, COLUMNS, options, note=note)
 

@@ -93,6 +93,7 @@ def test_the_speed_in_the_readme_is_that_of_the_report():
     assert not [ratio for ratio in ratios if f" {ratio} |" not in measured]
 
 
+@pytest.mark.long
 def test_a_plot_is_drawn(tmp_path):
     """The benchmark writes a plot file on request."""
     path = tmp_path / "plot.svg"

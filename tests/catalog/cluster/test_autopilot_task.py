@@ -25,6 +25,7 @@ async def voters_of(agent: Agent) -> list[str]:
     return [peer.name for peer in report.peers if peer.voter]
 
 
+@pytest.mark.long
 async def test_a_fourth_server_becomes_a_voter_and_takes_the_place_of_a_dead_one(
     agents, eventually
 ):

@@ -50,6 +50,7 @@ class GetTotal(Query[int]):
 COUNTER = Feature("counter", [TOTAL], [Increment, UseOutsideState, Divide], [GetTotal])
 
 
+@pytest.mark.long
 def test_a_seed_determines_its_run():
     """The run has faults, and every read sees the increment before it."""
 

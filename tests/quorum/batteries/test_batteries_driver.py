@@ -114,6 +114,7 @@ async def test_an_error_in_the_block_gives_the_lock_back(apps: list[Replica[App]
     assert await lock.read(Lock.is_free)
 
 
+@pytest.mark.long
 async def test_one_leads_and_another_takes_over(apps: list[Replica[App]], network, autojump_clock):
     """Work is cancelled where the lease is lost, and begins where it is won."""
     began: list[str] = []

@@ -52,6 +52,7 @@ async def test_a_lock_of_a_killed_agent_is_handed_over_after_its_delay(agents, n
     assert "its connection has ended" in outcomes[1]
 
 
+@pytest.mark.long
 async def test_a_lock_outlives_the_leader(agents, nursery):
     """The lock keeps its holder and its token when the leader changes."""
     servers = await agents.start_three()

@@ -131,6 +131,7 @@ async def test_a_session_is_begun_listed_renewed_used_and_ended(run: Run, agent:
         assert (1, True) == (status, "there is no session" in err)
 
 
+@pytest.mark.long
 async def test_a_program_runs_under_a_lock(agent: Agent) -> None:
     """The program gets the token, its status is returned, and the lock is released."""
     await agent.register(Service("any"))  # by then the node is in the catalog
