@@ -198,7 +198,8 @@ def failing_first(report: OverviewReport) -> OverviewReport:
 def member_problems(name: str, health: MemberHealth | None) -> list[Problem]:
     """Return the problem of an agent that gossip suspects, or has declared failed."""
     if health is MemberHealth.FAILED:
-        return [Problem("node", Status.CRITICAL, f"{name} has failed", NO_ANSWER, name)]
+        cause = f"{NO_ANSWER}; start it again, or give it up with `catalog force-leave`"
+        return [Problem("node", Status.CRITICAL, f"{name} has failed", cause, name)]
     if health is MemberHealth.SUSPECT:
         return [Problem("node", Status.WARNING, f"{name} may have failed", NO_ANSWER, name)]
     return []

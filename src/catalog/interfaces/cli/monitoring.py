@@ -95,7 +95,7 @@ async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
         columns, rows = shutil.get_terminal_size()
         lines = [*screen(overview, rows - 2), notice or "Ctrl-C quits."]
         sys.stdout.write(CLEAR)
-        say_coloured(line[:columns] for line in lines)
+        say_coloured(fitted(line, columns) for line in lines)
         await trio.sleep(PAUSE_SECONDS)
         try:
             with trio.fail_after(3 * WAIT_SECONDS):
@@ -136,6 +136,14 @@ def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
         cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
         lines += ["", *(one if len(one) <= height else cut)]
     return lines
+
+
+def fitted(line: str, columns: int) -> str:
+    """Return a line that fits the terminal; a longer one ends after a whole word, with dots."""
+    if len(line) <= columns:
+        return line
+    words = line[: columns - 3].rpartition(" ")[0].rstrip()
+    return f"{words} ..." if words else line[:columns]
 
 
 def _event(event: dict[str, Any], pattern: str) -> Sequence[str]:

@@ -136,7 +136,8 @@ class Cluster:
 
     def announce_page(self) -> None:
         """Show the address of a follower's web page, which outlives the leader."""
-        http = next(one.http for one in self.servers.values() if one is not self.leader())
+        follower = next(one for one in self.servers.values() if one is not self.leader())
+        self.scene.agent, http = follower.address, follower.http
         self.scene.page = f"http://{http}/ui/" if http else "pip install 'quorumkit[http]'"
         self.scene.tell(f"web page: {self.scene.page}")
 

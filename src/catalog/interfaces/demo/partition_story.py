@@ -84,6 +84,7 @@ class PartitionStory:
                 with suppress(catalog.CatalogError, OSError):
                     connection = catalog.connect(address, cluster=cluster)
                     self._agents[name] = await stack.enter_async_context(connection)
+        self.scene.agent = next(iter(addresses.values()))
         self.scene.tell(f"{', '.join(addresses)} run, without any server")
 
     async def _register(self, agent: str, instance: str) -> None:

@@ -102,10 +102,8 @@ async def _play(options: Options, scene: Scene, supervisor: Supervisor) -> None:
                 cluster = Cluster(supervisor, scene, options.servers)
                 await Story(scene, cluster, nursery, options.seconds).play()
             if options.stay and not scene.summary.failed:
-                scope.deadline, scene.staying = inf, True
-                scene.tell(
-                    f"the cluster keeps running until Ctrl-C; web page: {scene.page}", "good"
-                )
+                scope.deadline = inf
+                scene.stay()
                 await trio.sleep_forever()
             nursery.cancel_scope.cancel()
     if scope.cancelled_caught:

@@ -110,6 +110,8 @@ class Scene:
     began: float = field(factory=trio.current_time)
     page: str = ""
     """The address of the web page, or how to install it."""
+    agent: str = ""
+    """The address of an agent that runs until the end."""
     staying: bool = False
     """True once the story has ended well, and the cluster keeps running."""
     phases: tuple[str, ...] = ()
@@ -144,6 +146,14 @@ class Scene:
     def tell(self, text: str, kind: str = "info") -> None:
         """Add to the timeline."""
         self.timeline.append(Moment(self.elapsed, text, kind))
+
+    def stay(self) -> None:
+        """Say that the cluster keeps running, and how to look at it."""
+        self.staying = True
+        self.tell("the cluster keeps running until Ctrl-C; what is down stays down", "good")
+        self.tell(f"in another terminal: catalog top --agent {self.agent}")
+        if self.page:
+            self.tell(f"web page: {self.page}")
 
     def fail(self, sentence: str) -> None:
         """Note that something went wrong: the verdict will not be "ok"."""

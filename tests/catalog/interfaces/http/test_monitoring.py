@@ -13,7 +13,7 @@ from catalog.features.services.commands import SetCheck
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.interfaces.cli import main
-from catalog.interfaces.cli.monitoring import screen
+from catalog.interfaces.cli.monitoring import fitted, screen
 from catalog.store.transactions import Batch
 from catalog.store.write import Write
 
@@ -60,6 +60,15 @@ async def test_top_fits_the_terminal_and_prints_no_control_characters(agent, web
     assert len(lines) <= 17
     assert all(line.isprintable() for line in lines)
     assert "web-2 on n1: TTL check failed: ?[1mbold" in lines[3]
+
+
+@pytest.mark.parametrize(
+    ("columns", "shown"),
+    [(19, "web  has no members"), (18, "web  has no ..."), (14, "web  has ..."), (5, "web  ")],
+)
+def test_top_cuts_a_long_line_after_a_word(columns, shown):
+    """The spaces that align the columns stay."""
+    assert shown == fitted("web  has no members", columns)
 
 
 async def test_a_search_returns_failing_instances_first(agent, web):
