@@ -145,6 +145,13 @@ def test_each_file_of_a_core_has_its_test_file(package):
             assert (ROOT / "tests" / package / "core" / f"test_{path.stem}.py").exists(), path.name
 
 
+def test_each_package_tells_type_checkers_that_it_is_typed():
+    """Without the marker in `quorumkit`, users would see all of `aio` and `blocking` as `Any`."""
+    packages = {path.parent for path in ROOT.glob("src/*/__init__.py")}
+
+    assert packages == {path.parent for path in ROOT.glob("src/*/py.typed")}
+
+
 def test_public_names_are_those_in_all():
     """Each package says what it offers."""
     for package in ("quorum", "rumor", "catalog"):

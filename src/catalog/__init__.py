@@ -18,4 +18,4 @@ docs/your-own-registry.md.
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -376,7 +376,9 @@ class RunningNode(Registry):
         try:
             from catalog.metrics import exposition  # noqa: PLC0415 - an extra
         except ModuleNotFoundError as error:
-            raise ValueError("metrics need the extra: pip install 'quorumkit[metrics]'") from error
+            raise ValueError(
+                f"metrics need an extra on the agent {self.name}: pip install 'quorumkit[metrics]'"
+            ) from error
         return exposition(self)
 
 

@@ -19,6 +19,7 @@ from catalog.config.open_ports import agent_warnings
 from catalog.feature import Feature
 from catalog.node import Reloader, RunningNode
 from quorumkit.addresses import format_address
+from quorumkit.system import require_trio
 
 log = logging.getLogger("catalog")
 
@@ -50,6 +51,7 @@ async def open_node(
         AgentFailed: the node had to stop; the block was cancelled.
 
     """
+    require_trio("catalog")
     config = with_node_id(config)
     async with AsyncExitStack() as stack:
         trust = config.trust()

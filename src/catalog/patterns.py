@@ -70,7 +70,8 @@ def _engine() -> tuple[Any, Any]:
         import re2  # noqa: PLC0415
     except ImportError as error:
         raise PatternsUnavailable(
-            "regular expressions need the extra: pip install 'quorumkit[patterns]'"
+            "regular expressions need an extra, in the program that sends them and on all agents "
+            "and servers: pip install 'quorumkit[patterns]'"
         ) from error
 
     options = re2.Options()

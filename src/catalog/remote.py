@@ -28,6 +28,7 @@ from catalog.rpc.request import Answerer, Request
 from catalog.unchecked import evolve_unchecked
 from quorumkit.addresses import Address
 from quorumkit.nursery import background_tasks
+from quorumkit.system import require_trio
 
 log = logging.getLogger("catalog")
 
@@ -138,6 +139,7 @@ async def connect_node(
         NoServers: no agent of `cluster` answers at this address.
 
     """
+    require_trio("catalog")
     home = parse_address(address)
     async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
         await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))

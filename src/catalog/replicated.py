@@ -30,6 +30,7 @@ from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.network import Network
 from catalog.rpc.request import Handlers, Request, answered_by, answers, handlers_of
 from quorumkit.nursery import background_tasks
+from quorumkit.system import require_trio
 
 log = logging.getLogger("catalog")
 
@@ -64,6 +65,7 @@ async def open_replica(
         quorum.QuorumError: the Raft server has failed; see `quorum.open_server`.
 
     """
+    require_trio("catalog")
     _check(config)
     for warning in agent_warnings(config):
         log.warning("%s", warning)

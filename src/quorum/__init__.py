@@ -40,4 +40,4 @@ pure function of events and time; `quorum.trio` drives it.
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

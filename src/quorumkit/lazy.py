@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 
-def lazy_names(package: str) -> tuple[Callable[[str], Any], list[str]]:
-    """Return `__getattr__` (PEP 562) and `__all__` for a package.
+def lazy_names(package: str) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
+    """Return `__getattr__`, `__dir__` (PEP 562) and `__all__` for a package.
 
     The names and their modules are those in `__init__.pyi`, which type checkers read, too:
     `from catalog.agent import Agent as Agent`.
@@ -37,7 +37,10 @@ def lazy_names(package: str) -> tuple[Callable[[str], Any], list[str]]:
         setattr(sys.modules[package], name, value)
         return value
 
-    return load, sorted(modules)
+    def names() -> list[str]:
+        return sorted({*vars(sys.modules[package]), *modules})
+
+    return load, names, sorted(modules)
 
 
 def loaded_class(module: str, name: str) -> Any:

@@ -260,6 +260,15 @@ def trim_memory() -> bool:
         return False
 
 
+def require_trio(package: str) -> None:
+    """Raise `RuntimeError` outside trio, and name the modules for asyncio and for threads."""
+    if not trio.lowlevel.in_trio_run():
+        raise RuntimeError(
+            f"this function of `{package}` runs only in trio; nothing was started. With asyncio "
+            f"import it from `{package}.aio`, and without an event loop from `{package}.blocking`"
+        )
+
+
 def require_real_threads() -> None:
     """Raise `RuntimeError` if gevent or eventlet has replaced the modules that trio runs on."""
     for library, module, is_patched, parts in (
@@ -269,6 +278,6 @@ def require_real_threads() -> None:
         if module in sys.modules and any(map(getattr(sys.modules[module], is_patched), parts)):
             raise RuntimeError(
                 f"{library} has patched this process, and trio cannot run in it; nothing was "
-                "started. Use real threads, such as gunicorn's `--worker-class gthread`, or reach "
+                "done. Use real threads, such as gunicorn's `--worker-class gthread`, or reach "
                 "a catalog agent through its HTTP API"
             )

@@ -26,4 +26,4 @@ SWIM with Lifeguard's extensions, as a pure core and a driver for trio::
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

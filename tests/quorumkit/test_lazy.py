@@ -42,6 +42,13 @@ def test_every_public_name_can_be_imported(package):
         getattr(package, "nonsense")  # noqa: B009 - it is not in the stub, either
 
 
+def test_dir_lists_the_names_that_are_not_yet_imported(monkeypatch):
+    """`help`, `inspect.getmembers` and the completion of a shell ask `dir`."""
+    monkeypatch.delitem(vars(quorum), "open_replica", raising=False)
+
+    assert {"open_replica", "__doc__"} <= set(dir(quorum))
+
+
 @pytest.mark.long
 def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
     """Each command of the command line is such a client."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import os
 import socket
@@ -12,8 +13,11 @@ from types import SimpleNamespace
 
 import pytest
 
+import catalog
+import quorum
+import rumor
 from catalog.balancer import Balancers
-from quorum import Members, MemoryNetwork, MemoryStorage, blocking
+from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
 from quorum.batteries import Counter
 from quorum.sqlite.files import Files
 from quorum.storage.disk import RealDisk
@@ -151,3 +155,39 @@ def test_with_green_threads_the_error_names_them_and_the_way_out(monkeypatch, mo
         balancers["web"]
     with pytest.raises(RuntimeError, match=words):
         simulate(Counter, workload=lambda client: client.replica.do(Counter.add, 1))
+
+
+def test_a_patch_after_the_opening_makes_calls_and_further_openings_fail(monkeypatch):
+    """Otherwise they would wait for ever: the trio thread freezes when it starts a thread."""
+    monkey = SimpleNamespace(is_module_patched=lambda _: True)
+    storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
+
+    with (
+        blocking.open_replica("a", Counter(), storage=storage, links=links) as counter,
+        monkeypatch.context() as patch,
+    ):
+        patch.setitem(sys.modules, "gevent.monkey", monkey)
+        with pytest.raises(RuntimeError, match="gevent"):
+            counter.do(Counter.add, 1)
+        with pytest.raises(RuntimeError, match="gevent"):
+            asyncio.run(aio.connect("127.0.0.1:1").open())
+
+
+def test_the_functions_for_trio_name_those_for_asyncio():
+    """Trio itself would say "must be called from async context", or raise an `AttributeError`."""
+    storage, links = MemoryStorage(members=Members(voters=("a",))), MemoryNetwork().link("a")
+
+    async def main():
+        for package, manager in (
+            ("quorum", quorum.open_replica("a", Counter(), storage=storage, links=links)),
+            ("quorum", quorum.connect("127.0.0.1:1")),
+            ("rumor", rumor.open_agent("a")),
+            ("catalog", catalog.open_node(catalog.AgentConfig.dev())),
+            ("catalog", catalog.open_replica(catalog.AgentConfig.dev(), Counter())),
+            ("catalog", catalog.connect_node("127.0.0.1:1")),
+        ):
+            with pytest.raises(RuntimeError, match=f"from `{package}.aio`"):
+                async with manager:
+                    pass
+
+    asyncio.run(main())

@@ -11,4 +11,4 @@ values, as in `Dict[str, Job]`.
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

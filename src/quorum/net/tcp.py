@@ -117,6 +117,8 @@ class TcpLinks:
     ) -> None:
         if (listen is None) == (listener is None):
             raise ConfigError("TcpLinks needs either `listen` or a `listener`")
+        if isinstance(listen, str):
+            raise ConfigError(f"listen={listen!r} must be a host and a port: ('10.0.0.1', 7000)")
         if snapshot_rate is not None and not transfer.RATE_MIN <= snapshot_rate < inf:
             raise ConfigError(
                 f"snapshot_rate is {snapshot_rate} bytes per second, must be at least "

@@ -78,6 +78,7 @@ class Monitoring:
 
             from quorum.metrics import exported  # noqa: PLC0415 - as above
         except ImportError:
-            return _Response(HTTPStatus.NOT_IMPLEMENTED, b"install quorumkit[metrics]\n")
+            advice = b"metrics need an extra on this server: pip install 'quorumkit[metrics]'\n"
+            return _Response(HTTPStatus.NOT_IMPLEMENTED, advice)
         with exported(self._server, REGISTRY):
             return _Response(HTTPStatus.OK, generate_latest(), "text/plain; version=0.0.4")

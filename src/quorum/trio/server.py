@@ -42,6 +42,7 @@ from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery
 from quorumkit.addresses import parse_address
+from quorumkit.system import require_trio
 
 T = TypeVar("T")
 
@@ -452,6 +453,7 @@ async def open_server(
     takes a digest after every entry, so that a difference is reported with its exact entry. A
     higher number takes one at each multiple. These digests block the event loop.
     """
+    require_trio("quorum")
     loop: Loop | None = None
     host: MachineHost | None = None
     problem: Exception | None = None

@@ -31,6 +31,7 @@ from quorumkit.bridge.callers import (
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
+from quorumkit.system import require_real_threads
 
 A = TypeVar("A")
 F = TypeVar("F")
@@ -98,6 +99,7 @@ class ThreadCallers(Callers[Sleeper]):
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
         if get_ident() == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
+        require_real_threads()  # a patch after the start can freeze the trio thread
         try:
             sleeper = self._spare.pop()
         except IndexError:

@@ -215,6 +215,7 @@ class TrioThread:
     @contextmanager
     def open(self) -> Iterator[Portal]:
         """Keep the thread running for as long as the `with` block."""
+        require_real_threads()
         with self._lock:
             if self._portal is None or self._portal.ended:
                 self._portal, self._users = self._start(), 0
@@ -230,7 +231,6 @@ class TrioThread:
                         portal.end()
 
     def _start(self) -> Portal:
-        require_real_threads()
         started: Future[Portal] = Future()
 
         async def main() -> None:

@@ -7,4 +7,4 @@ states the contract of a driver, and examples/gossip_cores.py is one for asyncio
 
 from quorumkit.lazy import lazy_names
 
-__getattr__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi
+__getattr__, __dir__, __all__ = lazy_names(__name__)  # they are listed in __init__.pyi

@@ -89,6 +89,8 @@ class Agent(Driver):
         :class:`~rumor.errors.AgentClosed` after :meth:`leave`.
         """
         self._check_open()
+        if isinstance(seeds, str):
+            raise ConfigError(f"seeds must be a list, such as [{seeds!r}]; no member was contacted")
         checksums = self._seeds.add([check_seed(seed) for seed in seeds])
         number = next(self._numbers)
         call = self._begin(JoinRequested(number, checksums), number)

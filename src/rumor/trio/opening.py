@@ -14,6 +14,7 @@ import trio
 from quorumkit.event_log import log_event
 from quorumkit.listeners import ANY_IPV6
 from quorumkit.nursery import background_tasks
+from quorumkit.system import require_trio
 from rumor.config import Config
 from rumor.core.messages import Address, Name, Peer
 from rumor.core.swim import Swim
@@ -80,9 +81,12 @@ async def open_agent(
     Raises :class:`~rumor.errors.ConfigError` for invalid arguments, and ``OSError`` if the address
     is in use. If the context ends without :meth:`Agent.leave`, the other members report a failure.
     """
+    require_trio("rumor")
     config = Config.lan() if config is None else config
     chance = random or Random()
     _check(name, bind, advertise, cluster)
+    if not isinstance(keyring, Keyring | None):
+        raise ConfigError("keyring must be a `Keyring`, such as `Keyring(key)`, or None")
     label = cluster or ""
     wire = Wire(label, name, compress=config.compression, stream_bytes_max=config.stream_bytes_max)
     encoded = encode_meta(meta)

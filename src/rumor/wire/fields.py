@@ -209,7 +209,9 @@ def check_event_name(value: Any) -> str:
 
 def check_payload(value: Any) -> bytes:
     """Return a user event's payload, or raise :class:`~rumor.errors.ProtocolError`."""
-    if type(value) is not bytes or len(value) > EVENT_PAYLOAD_BYTES_MAX:
+    if type(value) is not bytes:
+        raise ProtocolError(f"expected a payload of bytes, not of {type(value).__name__}")
+    if len(value) > EVENT_PAYLOAD_BYTES_MAX:
         raise ProtocolError(f"expected a payload of at most {EVENT_PAYLOAD_BYTES_MAX} bytes")
     return value
 

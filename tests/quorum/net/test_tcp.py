@@ -635,6 +635,8 @@ def test_settings_that_cannot_work_are_refused():
     """The error comes before anything is started."""
     with pytest.raises(ConfigError, match="listen"):
         TcpLinks("ann", "test")
+    with pytest.raises(ConfigError, match="a host and a port"):
+        TcpLinks("ann", "test", listen="127.0.0.1:7000")  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="port 70000"):
         TcpLinks("ann", "test", listen=("127.0.0.1", 70000))
     with pytest.raises(ConfigError, match="not host:port"):

@@ -69,6 +69,8 @@ async def test_an_event_that_cannot_be_sent_is_refused(
         for name, payload in (("", b""), ("x" * 65, b""), ("x", b"x" * 513)):
             with pytest.raises(EventTooLarge, match="was not sent"):
                 await a.broadcast(name, payload)
+        with pytest.raises(EventTooLarge, match="bytes, not of str"):
+            await a.broadcast("x", "text")  # type: ignore[arg-type]
         await a.broadcast("x" * 64, b"x" * 512)
         await a.broadcast("x")
         with pytest.raises(Overloaded):

@@ -140,7 +140,7 @@ async def grpc(check: GrpcCheck, clients: Clients) -> Result:
         client = clients.get(verify=not check.tls_skip_verify, http2=True)
     except ImportError:
         await trio.lowlevel.checkpoint()
-        return Status.CRITICAL, "gRPC checks need httpx and h2: pip install 'httpx[http2]'"
+        return Status.CRITICAL, "gRPC checks need httpx and h2: pip install 'quorumkit[checks]'"
     name = service.encode()[:127]
     message = b"\x0a" + bytes([len(name)]) + name if name else b""
     try:

@@ -106,7 +106,7 @@ def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
         error = first_error(problem)
         if isinstance(error, Failure | BrokenPipeError):
             raise error from None
-        if not isinstance(error, CatalogError | OSError | ValueError | TypeError):
+        if not isinstance(error, CatalogError | OSError | ValueError | TypeError | ImportError):
             raise
         text = sentence(error)
         can_be_stale = "stale" in bound.signature.parameters and "stale" not in bound.arguments

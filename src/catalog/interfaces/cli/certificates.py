@@ -8,16 +8,14 @@ from pathlib import Path
 
 from catalog.config.tls import role_name
 from catalog.interfaces.cli.output import say
-from catalog.interfaces.exit_status import Failure
 from quorumkit.durable_files import write_durably
+from quorumkit.extras import from_extra
 
-try:
+with from_extra("encryption"):
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-except ModuleNotFoundError:
-    raise Failure("this needs an extra: pip install 'quorumkit[encryption]'") from None
 
 
 CLOCK_SKEW = timedelta(hours=1)

@@ -15,15 +15,19 @@ import time
 from random import Random
 from typing import Final
 
-import dns.asyncquery
-import dns.exception
-import dns.flags
-import dns.message
-import dns.name
 import trio
 from attrs import evolve, frozen
-from dns.rcode import Rcode
-from dns.rdatatype import RdataType
+
+from quorumkit.extras import from_extra
+
+with from_extra("dns"):
+    import dns.asyncquery
+    import dns.exception
+    import dns.flags
+    import dns.message
+    import dns.name
+    from dns.rcode import Rcode
+    from dns.rdatatype import RdataType
 
 from catalog import CALLER_ADDRESS, Catalog, take_turn
 from catalog.config.addresses import parse_address

@@ -39,6 +39,7 @@ from quorum.trio.retry import FinalError, retry
 from quorum.trio.session import LazySession
 from quorum.trio.undo import Claim, Claims
 from quorumkit.nursery import shielded_tasks
+from quorumkit.system import require_trio
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -321,6 +322,7 @@ async def connect(
         ConfigError: there is no address, or one is invalid.
 
     """
+    require_trio("quorum")
     servers = servers.split(",") if isinstance(servers, str) else list(servers)
     again = partial(connect, servers, state_type, tls=tls, timeout=timeout)
     async with shielded_tasks() as nursery:
