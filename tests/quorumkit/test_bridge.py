@@ -280,6 +280,35 @@ def test_a_task_learns_why_its_calls_end():
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("is_open", [False, True], ids=["open", "close"])
+def test_a_cancelled_open_or_close_leaves_nothing_running(is_open):
+    """The program can use the same directory and ports at once."""
+    has_entered, has_left = threading.Event(), threading.Event()
+
+    @asynccontextmanager
+    async def slow():
+        has_entered.set()
+        try:
+            await trio.sleep(0 if is_open else PATIENCE)
+            yield
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(0.05)
+            has_left.set()
+
+    async def main():
+        opening = tasks_entered(slow(), first, Stopped)
+        if is_open:
+            await opening.open()
+        call = asyncio.create_task(opening.close() if is_open else opening.open())
+        await asyncio.to_thread(has_entered.wait, PATIENCE)
+        call.cancel()
+        await asyncio.wait([call])
+        assert has_left.is_set()
+
+    asyncio.run(main())
+
+
 @by_asyncio
 async def test_a_failure_during_exit_is_raised(callers):
     """The late cancellation does not affect the task."""
@@ -356,6 +385,34 @@ async def test_a_task_that_gives_up_reading_misses_nothing(callers):
                 read.append(await anext(reader))
     assert [0, 1, 2] == read
     assert [] == [number async for number in reader]
+
+
+@by_asyncio
+async def test_a_task_that_gives_up_reading_misses_no_error(callers):
+    """A watch reports the restore of its cluster only once."""
+    has_raised = threading.Event()
+
+    class Once:
+        async def __anext__(self):
+            if has_raised.is_set():
+                return "an older item"
+            has_raised.set()
+            raise ValueError("restored")
+
+    reader = AsyncioIterator(callers, Once())
+    reading = asyncio.ensure_future(anext(reader))
+    await asyncio.sleep(0)
+    assert has_raised.wait(PATIENCE)
+    reading.cancel()
+    with pytest.raises(ValueError, match="restored"):
+        await anext(reader)
+
+
+@by_asyncio
+async def test_readers_that_share_an_iterator_get_different_items(callers):
+    """So do tasks of trio."""
+    reader = AsyncioIterator(callers, Numbers())
+    assert [0, 1] == sorted(await asyncio.gather(anext(reader), anext(reader)))
 
 
 def test_a_thread_reads_to_the_end():

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import signal
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from queue import SimpleQueue
+from threading import Event, main_thread
 
 import pytest
 import trio
@@ -100,3 +102,34 @@ def test_a_call_that_times_out_does_not_return_an_earlier_result():
         assert callers.wait(immediate(lambda: "earlier")) == "earlier"
         with pytest.raises(TimeoutError), fail_after(0):
             callers.wait(lambda _reply: None)
+
+
+@pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="Windows cannot signal a thread")
+def test_a_signal_handler_of_a_waiting_thread_stops_no_chain():
+    """The handler waits for a call that is answered together with the one that it interrupted."""
+    replies, is_handling, results = [], Event(), []
+
+    def answer_both(reply):
+        for each in (*replies, reply):
+            each(Value(1))
+
+    def interrupt():
+        while not is_handling.wait(0.01):
+            if replies:
+                signal.pthread_kill(main_thread().ident, signal.SIGUSR1)
+        return callers.wait(answer_both)
+
+    def handle(*_):
+        if not is_handling.is_set():
+            is_handling.set()
+            results.append(other.result(10))
+
+    before = signal.signal(signal.SIGUSR1, handle)
+    try:
+        with ThreadPoolExecutor(1) as pool, open_portal() as portal:
+            callers = ThreadCallers(portal, RuntimeError)
+            other = pool.submit(interrupt)
+            results.append(callers.wait(replies.append))
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+    assert results == [1, 1]

@@ -179,25 +179,32 @@ def mark_use(value: object, *, is_used: bool) -> None:
         value.is_used_elsewhere = is_used
 
 
-class NumberedItems(Generic[T]):
-    """An iterator in the trio thread whose newest item can be fetched again.
+class NextItem(Generic[T]):
+    """The next item or error of an iterator in the trio thread, kept until a caller takes it.
 
-    So a caller that was cancelled while its item was on the way does not miss it.
+    So a caller that was cancelled while it was on the way does not miss it.
     """
 
     def __init__(self, iterator: AsyncIterator[T]) -> None:
         self._iterator = iterator
         self._lock = trio.Lock()
-        self._number = 0
-        self._item: T
+        self._fetched: deque[Maybe[T]] = deque()
 
-    async def fetch(self, number: int) -> T:
-        """Return the item with this number, counted from 1: the newest one, or the next."""
+    async def fetch(self) -> None:
+        """Wait until there is something to take."""
         async with self._lock:  # a cancelled call may not have ended yet
-            if number > self._number:
-                self._item = await anext(self._iterator)
-                self._number = number
-            return self._item
+            if not self._fetched:
+                try:
+                    self._fetched.append(Value(await anext(self._iterator)))
+                except Exception as error:  # noqa: BLE001 - raised where the caller takes it
+                    self._fetched.append(Error(error))
+
+    def take(self) -> Maybe[T] | None:
+        """Return what was fetched, or `None`. Any thread may call this."""
+        try:
+            return self._fetched.popleft()
+        except IndexError:
+            return None
 
 
 C = TypeVar("C", bound=Callers[Any])

@@ -17,7 +17,7 @@ from quorumkit.bridge.callers import (
     ContextTask,
     Facade,
     MakeError,
-    NumberedItems,
+    NextItem,
     mark_use,
 )
 from quorumkit.bridge.opening import OPEN
@@ -66,9 +66,7 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
     async def run_to_end(self, function: Callable[[], Awaitable[T]]) -> T:
         """Run an async function as a trio task that goes on when this task is cancelled."""
         result = self._start(self._as_task(function, trio.CancelScope(), writes=True))
-        while not result.done():
-            with suppress(asyncio.CancelledError):
-                await asyncio.wait([result])
+        await _outlast(result)
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:
@@ -184,6 +182,7 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
         except asyncio.CancelledError:
             holder.cancel()
+            await _outlast(holder)
             raise
         if not opened.done():
             holder.result()
@@ -193,9 +192,21 @@ class AsyncOpening(AbstractAsyncContextManager[T]):
         """End what `open` began, and raise its error if it failed. Further calls have no effect."""
         if self._holder is None:
             raise RuntimeError("`close` belongs to `open`: leave the `async with` block instead")
-        if not self._closing.is_set():
-            self._closing.set()
-            await asyncio.shield(self._holder)
+        is_first = not self._closing.is_set()
+        self._closing.set()
+        try:
+            await asyncio.wait([self._holder])
+        finally:  # as the end of a block does, so that its files and ports are free
+            await _outlast(self._holder)
+        if is_first:
+            self._holder.result()
+
+
+async def _outlast(future: asyncio.Future[Any]) -> None:
+    """Wait until a future is done, even if this task is cancelled."""
+    while not future.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait([future])
 
 
 class AsyncioIterator(AsyncIterator[T]):
@@ -203,13 +214,12 @@ class AsyncioIterator(AsyncIterator[T]):
 
     def __init__(self, callers: AsyncioCallers, iterator: AsyncIterator[T]) -> None:
         self._callers = callers
-        self._items = NumberedItems(iterator)
-        self._fetched = 0
+        self._next = NextItem(iterator)
 
     async def __anext__(self) -> T:
-        item = await self._callers.run(lambda: self._items.fetch(self._fetched + 1), writes=False)
-        self._fetched += 1
-        return item
+        while (item := self._next.take()) is None:
+            await self._callers.run(self._next.fetch, writes=False)
+        return item.unwrap()
 
 
 def awaited(

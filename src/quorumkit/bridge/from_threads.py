@@ -13,7 +13,7 @@ from contextlib import (
 )
 from functools import update_wrapper
 from math import inf
-from threading import get_ident, local
+from threading import get_ident, local, main_thread
 from time import monotonic
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -25,7 +25,7 @@ from quorumkit.bridge.callers import (
     ContextTask,
     Facade,
     MakeError,
-    NumberedItems,
+    NextItem,
     mark_use,
 )
 from quorumkit.bridge.opening import Opening
@@ -97,13 +97,14 @@ class ThreadCallers(Callers[Sleeper]):
         self, start: Start[T], scope: trio.CancelScope | None = None, *, writes: bool = True
     ) -> T:
         """Start a call, and return or raise its result. If the caller gives up, cancel `scope`."""
-        if get_ident() == self.portal.thread:
+        if (thread := get_ident()) == self.portal.thread:
             raise RuntimeError("this thread runs trio, and cannot wait for itself")
         require_real_threads()  # a patch after the start can freeze the trio thread
         try:
             sleeper = self._spare.pop()
         except IndexError:
             sleeper = Sleeper(self._reply)
+        sleeper.is_awake = thread == main_thread().ident
         deadline = _deadline.at
         result: Maybe[T] | None = None
         try:
@@ -122,7 +123,7 @@ class ThreadCallers(Callers[Sleeper]):
             fate = "it may have happened, or may yet" if writes else "nothing was changed"
             raise TimeoutError(f"there was no answer in time; {fate}")
         if was_woken:  # otherwise the chain still holds it, and will release its lock
-            sleeper.result, sleeper.is_awake = None, False
+            sleeper.result = None
             self._spare.append(sleeper)
         return self._unwrap(result)
 
@@ -168,16 +169,15 @@ class ThreadIterator(Iterator[T]):
 
     def __init__(self, callers: ThreadCallers, iterator: AsyncIterator[T]) -> None:
         self._callers = callers
-        self._items = NumberedItems(iterator)
-        self._fetched = 0
+        self._next = NextItem(iterator)
 
     def __next__(self) -> T:
+        while (item := self._next.take()) is None:
+            self._callers.run(self._next.fetch, writes=False)
         try:
-            item = self._callers.run(lambda: self._items.fetch(self._fetched + 1), writes=False)
+            return item.unwrap()
         except StopAsyncIteration:
             raise StopIteration from None
-        self._fetched += 1
-        return item
 
 
 def blocking(

@@ -26,6 +26,8 @@ class Sleeper:
         self.reply: Reply[Any] = partial(on_result, self)
         self.result: Maybe[Any] | None = None
         self.is_awake = False
+        """True if the chain must not rely on it: it has given up, or it is the main thread, where a
+        signal handler may interrupt the wait, and make a call of its own."""
         self.asleep = Lock()
         """Held until there is a result."""
         self.asleep.acquire()
@@ -62,6 +64,6 @@ class WakeChain:
             except IndexError:  # another thread took the last one
                 break
             sleeper.asleep.release()
-            if not sleeper.is_awake:  # else it has given up, and wakes no other
+            if not sleeper.is_awake:
                 return
         self._portal.flush()
