@@ -20,6 +20,7 @@ from typing import Final
 
 import trio
 
+from quorum.errors import Stopped
 from quorum.sqlite.connection import Connection
 from quorum.storage.disk import RealDisk
 from quorum.storage.snapshot_file import SNAPSHOT_SYNC_BYTES
@@ -109,7 +110,7 @@ class Files:
         """Yield a read-only connection that sees the state at this moment, whatever follows."""
         with self._lock:
             if self._is_closed:
-                raise sqlite3.ProgrammingError("the database is closed: its server has stopped")
+                raise Stopped("this server has stopped, and its database is closed: ask another")
             number = self._number
             reader = self._idle.pop() if self._idle else self._connect_reader()
             reader.execute("BEGIN")

@@ -163,9 +163,8 @@ class MachineHost:
         return await job.result()
 
     async def look(self, function: Callable[[], T]) -> T:
-        """Call a function that only reads the machine."""
-        if self.thread is None:
-            return function()
+        """Call a function that only reads a machine that has a thread."""
+        assert self.thread is not None
         if getattr(self.machine, "reads_concurrently", False):
             return await trio.to_thread.run_sync(
                 function, abandon_on_cancel=True, limiter=self._readers

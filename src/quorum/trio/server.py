@@ -121,9 +121,14 @@ class Server:
         So it sees the state machine at one moment. For a machine that is `InThread` it runs outside
         the event loop, and may be slow. After `read_barrier` the read is linearizable.
         """
-        if self._loop.host.thread is not None:
-            self._pending.raise_if_closed()
-        return await self._loop.host.look(function)
+        if self._loop.host.thread is None:
+            return function()
+        self._pending.raise_if_closed()
+        try:
+            return await self._loop.host.look(function)
+        except Exception:
+            self._pending.raise_if_closed()  # the stop has interrupted the function
+            raise
 
     async def change_members(self, members: Members, *, expected: Index | None = None) -> Index:
         """Change the members of the cluster; return the index of the new configuration.

@@ -17,6 +17,7 @@ from quorum import (
     Members,
     MemoryNetwork,
     SnapshotFailed,
+    Stopped,
     StorageError,
     TcpLinks,
     command,
@@ -240,3 +241,19 @@ def test_the_facades_read_outside_the_event_loop(tmp_path):
     with quorum.blocking.open_replica("ann", Shop(), storage=storage, **parts) as shop:
         shop.do(Shop.add, "pear")
         assert (["pear"], False) == shop.peek(lambda it: (it.names(), trio.lowlevel.in_trio_run()))
+
+
+async def test_a_query_that_meets_the_stop_of_its_server_raises_stopped(nursery, tmp_path):
+    """So its caller asks another server, and does not take SQLite's error for an answer."""
+    cluster = await start_cluster(nursery, tmp_path, names=("ann",))
+    replica, has_begun = cluster.replicas["ann"], threading.Event()
+
+    async def stop() -> None:
+        await until(has_begun.is_set)
+        await cluster.stop("ann")
+
+    nursery.start_soon(stop)
+    with pytest.raises(Stopped):
+        await replica.look(lambda shop: has_begun.set() or shop.select(ENDLESS))
+    with pytest.raises(Stopped):
+        replica.peek(Shop.names)
