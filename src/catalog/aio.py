@@ -100,7 +100,8 @@ class Registry(Facade[AsyncioCallers, R]):
 
     async def ask(self, request: Request[T]) -> T:
         """See `catalog.Registry.ask`."""
-        return await self.callers.run(lambda: self.inner.ask(request))
+        writes = not isinstance(request, Query)
+        return await self.callers.run(lambda: self.inner.ask(request), writes=writes)
 
     async def do(self, command: Any) -> Any:
         """See `catalog.Registry.do`."""
@@ -128,8 +129,8 @@ class Registry(Facade[AsyncioCallers, R]):
         """See `catalog.Registry.subscribe`."""
         return _subscribe(self, table, index, value)
 
-    members = awaited(client.Registry.members)
-    info = awaited(client.Registry.info)
+    members = awaited(client.Registry.members, writes=False)
+    info = awaited(client.Registry.info, writes=False)
 
 
 class RunningNode(Registry[node.RunningNode]):
@@ -145,7 +146,7 @@ class RunningNode(Registry[node.RunningNode]):
         """See `catalog.RunningNode.address`."""
         return self.inner.address
 
-    wait_leader = awaited(node.RunningNode.wait_leader)
+    wait_leader = awaited(node.RunningNode.wait_leader, writes=False)
     leave = awaited(node.RunningNode.leave)
 
 
@@ -179,25 +180,25 @@ class Catalog(Registry[api.Catalog]):
     register_check = awaited(api.Catalog.register_check)
     deregister_check = awaited(api.Catalog.deregister_check)
     heartbeat = awaited(api.Catalog.heartbeat)
-    lookup = awaited(api.Catalog.lookup)
-    wait_change = awaited(api.Catalog.wait_change)
-    services = awaited(api.Catalog.services)
-    nodes = awaited(api.Catalog.nodes)
-    execute_query = awaited(api.Catalog.execute_query)
-    get = awaited(api.Catalog.get)
-    keys = awaited(api.Catalog.keys)
-    items = awaited(api.Catalog.items)
+    lookup = awaited(api.Catalog.lookup, writes=False)
+    wait_change = awaited(api.Catalog.wait_change, writes=False)
+    services = awaited(api.Catalog.services, writes=False)
+    nodes = awaited(api.Catalog.nodes, writes=False)
+    execute_query = awaited(api.Catalog.execute_query, writes=False)
+    get = awaited(api.Catalog.get, writes=False)
+    keys = awaited(api.Catalog.keys, writes=False)
+    items = awaited(api.Catalog.items, writes=False)
     put = awaited(api.Catalog.put)
     delete = awaited(api.Catalog.delete)
     transact = awaited(api.Catalog.transact)
     create_session = awaited(api.Catalog.create_session)
     renew_session = awaited(api.Catalog.renew_session)
     destroy_session = awaited(api.Catalog.destroy_session)
-    sessions = awaited(api.Catalog.sessions)
+    sessions = awaited(api.Catalog.sessions, writes=False)
     acquire = awaited(api.Catalog.acquire)
     release = awaited(api.Catalog.release)
-    leader = awaited(api.Catalog.leader)
-    events = awaited(api.Catalog.events)
+    leader = awaited(api.Catalog.leader, writes=False)
+    events = awaited(api.Catalog.events, writes=False)
     fire_event = awaited(api.Catalog.fire_event)
 
     registered = context(api.Catalog.registered, no_facade)
@@ -225,7 +226,7 @@ class Agent(Catalog):
 
     async def wait_leader(self) -> str:
         """See `catalog.Agent.wait_leader`."""
-        return await self.callers.run(self.inner.wait_leader)
+        return await self.callers.run(self.inner.wait_leader, writes=False)
 
     async def leave(self) -> None:
         """See `catalog.Agent.leave`."""

@@ -115,7 +115,8 @@ class Registry(Facade[ThreadCallers, R]):
 
     def ask(self, request: Request[T]) -> T:
         """See `catalog.Registry.ask`."""
-        return self.callers.run(lambda: self.inner.ask(request))
+        writes = not isinstance(request, Query)
+        return self.callers.run(lambda: self.inner.ask(request), writes=writes)
 
     def do(self, command: Any) -> Any:
         """See `catalog.Registry.do`."""
@@ -143,8 +144,8 @@ class Registry(Facade[ThreadCallers, R]):
         """See `catalog.Registry.subscribe`."""
         return _subscribe(self, table, index, value)
 
-    members = blocking(client.Registry.members)
-    info = blocking(client.Registry.info)
+    members = blocking(client.Registry.members, writes=False)
+    info = blocking(client.Registry.info, writes=False)
 
 
 class RunningNode(Registry[node.RunningNode]):
@@ -160,7 +161,7 @@ class RunningNode(Registry[node.RunningNode]):
         """See `catalog.RunningNode.address`."""
         return self.inner.address
 
-    wait_leader = blocking(node.RunningNode.wait_leader)
+    wait_leader = blocking(node.RunningNode.wait_leader, writes=False)
     leave = blocking(node.RunningNode.leave)
 
 
@@ -194,25 +195,25 @@ class Catalog(Registry[api.Catalog]):
     register_check = blocking(api.Catalog.register_check)
     deregister_check = blocking(api.Catalog.deregister_check)
     heartbeat = blocking(api.Catalog.heartbeat)
-    lookup = blocking(api.Catalog.lookup)
-    wait_change = blocking(api.Catalog.wait_change)
-    services = blocking(api.Catalog.services)
-    nodes = blocking(api.Catalog.nodes)
-    execute_query = blocking(api.Catalog.execute_query)
-    get = blocking(api.Catalog.get)
-    keys = blocking(api.Catalog.keys)
-    items = blocking(api.Catalog.items)
+    lookup = blocking(api.Catalog.lookup, writes=False)
+    wait_change = blocking(api.Catalog.wait_change, writes=False)
+    services = blocking(api.Catalog.services, writes=False)
+    nodes = blocking(api.Catalog.nodes, writes=False)
+    execute_query = blocking(api.Catalog.execute_query, writes=False)
+    get = blocking(api.Catalog.get, writes=False)
+    keys = blocking(api.Catalog.keys, writes=False)
+    items = blocking(api.Catalog.items, writes=False)
     put = blocking(api.Catalog.put)
     delete = blocking(api.Catalog.delete)
     transact = blocking(api.Catalog.transact)
     create_session = blocking(api.Catalog.create_session)
     renew_session = blocking(api.Catalog.renew_session)
     destroy_session = blocking(api.Catalog.destroy_session)
-    sessions = blocking(api.Catalog.sessions)
+    sessions = blocking(api.Catalog.sessions, writes=False)
     acquire = blocking(api.Catalog.acquire)
     release = blocking(api.Catalog.release)
-    leader = blocking(api.Catalog.leader)
-    events = blocking(api.Catalog.events)
+    leader = blocking(api.Catalog.leader, writes=False)
+    events = blocking(api.Catalog.events, writes=False)
     fire_event = blocking(api.Catalog.fire_event)
 
     registered = context(api.Catalog.registered, no_facade)
@@ -240,7 +241,7 @@ class Agent(Catalog):
 
     def wait_leader(self) -> str:
         """See `catalog.Agent.wait_leader`."""
-        return self.callers.run(self.inner.wait_leader)
+        return self.callers.run(self.inner.wait_leader, writes=False)
 
     def leave(self) -> None:
         """See `catalog.Agent.leave`."""

@@ -190,6 +190,35 @@ def test_closing_a_connection_releases_its_locks(address):
         assert 2 == held.token.lock_index  # it was released, and at once
 
 
+def test_a_holder_learns_that_its_connection_was_closed(address):
+    """Closing releases the lock, although the block of another thread goes on."""
+    registry = blocking.connect(address).open()
+    with pytest.raises(SessionLost, match="closed"), registry.lock("closed") as held:  # noqa: PT012
+        registry.callers.opening.close()
+        held.check()
+
+
+def test_a_holder_learns_that_its_ttl_is_over_while_trio_is_busy(registry, monkeypatch):
+    """That is also the state of a process that continues after a pause."""
+    is_busy, resume = threading.Event(), threading.Event()
+    with registry.lock("busy") as held, monkeypatch.context() as patch:
+        registry.callers.portal.call_soon(lambda: is_busy.set() or resume.wait(PATIENCE))
+        assert is_busy.wait(PATIENCE)
+        patch.setattr(held.inner.session, "_alive_until", 0.0)  # the tests' clock ignores pauses
+        lost = held.lost
+        patch.undo()
+        resume.set()
+    assert "TTL" in lost
+    assert "" == held.lost
+
+
+def test_a_read_that_is_given_up_is_not_in_doubt(registry):
+    """It has changed nothing, and its error says so."""
+    index = registry.lookup("quiet").index
+    with fail_after(0.01), pytest.raises(TimeoutError, match="nothing was changed"):
+        registry.wait_change("quiet", index)
+
+
 def test_an_unreachable_agent_raises_at_once(unused_address):
     """No thread is left running."""
     with pytest.raises(NoServers), blocking.connect(unused_address):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from catalog import CatalogError, Indeterminate, NoServers, SessionLost
 from catalog.features.kv.locks import Held, Lease, LiveSession
@@ -12,6 +12,8 @@ from quorumkit.bridge.portal import Ended
 
 L = TypeVar("L", bound=Lease)
 
+LAPSED: Final = "the session was closed, or not renewed within its TTL: others may hold its keys"
+
 
 class LeaseFacade(Facade[C, L]):
     """A lock or session that the servers can revoke before its `with` block ends."""
@@ -19,12 +21,12 @@ class LeaseFacade(Facade[C, L]):
     @property
     def lost(self) -> str:
         """The reason for the loss; empty if nothing was lost."""
-        return self.inner.lost
+        return self.inner.lost or (LAPSED if self.inner.has_lapsed else "")
 
     def check(self) -> None:
         """Raise `SessionLost` after a loss. Call it before each step that needs the lock."""
-        if self.inner.lost:
-            raise SessionLost(self.inner.lost)
+        if lost := self.lost:
+            raise SessionLost(lost)
 
 
 class HeldFacade(LeaseFacade[C, Held]):

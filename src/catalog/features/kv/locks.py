@@ -111,12 +111,23 @@ class Lease:
         self._client = client
         self._scope = trio.CancelScope()
         self._lost = ""
-        self._ended = False
+        self._ended = self._completed = False
 
     @property
     def lost(self) -> str:
         """The reason for the loss; empty if nothing was lost."""
         return self._lost
+
+    @property
+    def has_lapsed(self) -> bool:
+        """True if it may be lost before `lost` says so; for a block in another thread.
+
+        Such a block goes on when trio's part of it is cancelled, and while trio's thread is busy.
+        """
+        return not self._is_certain() and not self._completed
+
+    def _is_certain(self) -> bool:
+        return not self._ended
 
     def lose(self, why: str) -> None:
         """Cancel the block, unless it has ended."""
@@ -130,6 +141,7 @@ class Lease:
         try:
             with self._scope:
                 yield
+            self._completed = True
         finally:
             self._ended = True
         if self._lost:
@@ -145,6 +157,7 @@ class LiveSession(Lease):
         self._ttl = ttl
         self._alive_until = 0.0
         """The servers do not end the session before this time."""
+        self._clock = trio.lowlevel.current_clock()
         self._reserved: set[str] = set()
         """Keys that a task holds, acquires or releases."""
         self._waiting: set[trio.CancelScope] = set()
@@ -154,6 +167,9 @@ class LiveSession(Lease):
     def id(self) -> str:
         """The session's ID, for `Acquire` and `Release`."""
         return self.session.id
+
+    def _is_certain(self) -> bool:
+        return super()._is_certain() and self._clock.current_time() < self._alive_until
 
     @asynccontextmanager
     async def lock(self, key: str, value: bytes = b"") -> AsyncIterator[Held]:
@@ -294,6 +310,9 @@ class Held(Lease):
     def lost(self) -> str:
         """The reason for the loss of the key or of its session; empty if nothing was lost."""
         return self._lost or self.session.lost
+
+    def _is_certain(self) -> bool:
+        return super()._is_certain() and self.session._is_certain()  # noqa: SLF001 - of this module
 
     async def write(self, value: bytes) -> int:
         """Change the key's value; return the index of the log entry.
