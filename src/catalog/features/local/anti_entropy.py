@@ -68,6 +68,8 @@ RESUME_SECONDS: Final = 60.0
 """The time after its start in which an agent uses check results from before the restart."""
 RETURN_SECONDS: Final = 10.0
 """The time after its start in which an agent waits for programs to register again."""
+RECONNECT_SECONDS: Final = 1.0
+"""The time after its start in which the programs that are running find an agent again."""
 
 
 class Publisher(Protocol):
@@ -134,6 +136,9 @@ class AntiEntropy:
         self._holds: Counter[tuple[str, str]] = Counter()
         """The number of open `Hold` requests by service ID and owner."""
         self._returning = () if files is None else files.saved.others
+        self._inherited = set(() if files is None else files.saved.owners)
+        """The services that had owners before the restart, until these have had time to return."""
+        self._reconnected = trio.Event()
         if files is not None:
             self.local.restore(files.saved, files.load_results(), now=self._compare_at)
 
@@ -202,6 +207,9 @@ class AntiEntropy:
     @answers(Deregister)
     async def deregister(self, request: Deregister) -> int:
         """Deregister a service, unless the request is that of one owner and another one is left."""
+        if request.owner and request.service_id in self._inherited:
+            with trio.move_on_after(RECONNECT_SECONDS, shield=True):  # the owner may not wait
+                await self._reconnected.wait()
         self._tokens.note(request.service_id, request)
         known = self.local.registrations.get(request.service_id)
         if known is not None and request.owner:
@@ -380,6 +388,9 @@ class AntiEntropy:
 
     async def _forget_missing_owners(self) -> None:
         """Let the owners that have not returned after a restart give way to the others."""
+        await trio.sleep(RECONNECT_SECONDS)
+        self._inherited.clear()
+        self._reconnected.set()
         await trio.sleep_until(self._started + RETURN_SECONDS)
         for key, known in list(self.local.registrations.items()):
             if known.owner and known.owner not in known.claims:

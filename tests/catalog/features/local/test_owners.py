@@ -10,7 +10,8 @@ import trio
 import catalog
 from catalog import Service
 from catalog.features.local import anti_entropy
-from catalog.features.local.requests import Hold, Register
+from catalog.features.local.owner import HOLD_PAUSE_SECONDS
+from catalog.features.local.requests import Deregister, Hold, Register
 from quorum.testing.scheduling import without_threads
 
 OLD, NEW = Service("web", port=1), Service("web", port=2)
@@ -99,6 +100,26 @@ async def test_after_a_restart_the_latest_owner_has_some_time_to_return(
                 assert [NEW.port] == await ports(agent)
             await trio.sleep(anti_entropy.RETURN_SECONDS + 1)
             assert [left.port] == await ports(agent)
+
+
+@pytest.mark.parametrize(("returning", "left"), [("1", [OLD.port]), ("", [])])
+async def test_an_owner_that_ends_just_after_a_restart_leaves_the_service_to_the_others(
+    tmp_path, autojump_clock, returning, left
+):
+    """They have not found the agent again yet. Without others it is removed."""
+    config = catalog.AgentConfig("a", bind="127.0.0.1:0", serverless=True, data_dir=tmp_path)
+    with without_threads():
+        async with catalog.open_catalog(config) as agent:
+            await agent.ask(Register(OLD, owner="1"))
+            await agent.ask(Register(NEW, owner="2"))
+        async with catalog.open_catalog(config) as agent:
+            async with trio.open_nursery() as ending:
+                ending.start_soon(agent.ask, Deregister("web", owner="2"))
+                await trio.sleep(HOLD_PAUSE_SECONDS[1])
+                assert [NEW.port] == await ports(agent)
+                for owner in returning:
+                    await agent.ask(Register(OLD, owner=owner))
+            assert left == await ports(agent)
 
 
 async def test_a_registration_without_an_owner_outlasts_the_owners(agent):
