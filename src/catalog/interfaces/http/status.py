@@ -15,8 +15,8 @@ async def leader(call: Call) -> Response:
 
 
 async def peers(call: Call) -> Response:
-    """Return the addresses of the voters."""
-    return call.json([peer.address for peer in await _peers(call) if peer.voter])
+    """Return the addresses of the voters; a server that has just started may not know them all."""
+    return call.json([peer.address for peer in await _peers(call) if peer.voter and peer.address])
 
 
 async def leader_address(call: Call) -> str:
