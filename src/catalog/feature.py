@@ -110,8 +110,9 @@ class Feature:
     on_server: Sequence[Callable[[RunningServer], Part]] = field(default=(), kw_only=True)
     """The constructors of the parts that run on each server, once it takes part in Raft."""
     on_leader: Sequence[LeaderWork] = field(default=(), kw_only=True)
-    """Work for the leader. Each function runs after an election and after changes of the members.
-    It returns the seconds until it is due anyway, or `None`. After an error it is repeated."""
+    """Work for the leader. Each function runs after an election, after changes of the members,
+    and after the restore of a backup. It returns the seconds until it is due anyway, or `None`.
+    After an error it is repeated."""
 
     def __attrs_post_init__(self) -> None:
         if "," in self.name or ":" in self.name:  # they separate features and versions in gossip

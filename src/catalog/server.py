@@ -44,6 +44,8 @@ VERSIONS_SECONDS: Final = 5.0
 """Interval at which the leader looks whether the removal of a server lets it raise versions."""
 FAULT_SECONDS: Final = 5.0
 """Pause after an unexpected error in `Feature.on_leader`."""
+RESTORES: Final = ("", "", "")
+"""The topic of no table. Only a restore, which wakes the readers of all topics, changes it."""
 
 SERVER_REQUESTS: Final = tuple(
     kind
@@ -145,11 +147,12 @@ class RunningServer:
 
         Args:
             work: returns the seconds until it is due again. It also runs after each election.
-            wait_change: waits for a change that makes the work due; by default, of the members.
+            wait_change: waits for a change that makes the work due; by default, of the members,
+                or a restore.
             collect: seconds to wait for further changes after the first one.
 
         """
-        wait_change = wait_change or self.node.agents.wait_change
+        wait_change = wait_change or self._wait_members_or_restore
         await repeat_while_leading(self.raft, work, wait_change=wait_change, collect=collect)
 
     async def run(self) -> None:
@@ -163,6 +166,14 @@ class RunningServer:
             for feature in self.node.features:
                 for work in feature.on_leader:
                     nursery.start_soon(self.while_leading, partial(self._do_work, work))
+
+    async def _wait_members_or_restore(self) -> None:
+        with trio.CancelScope() as scope:
+            self.db.attach(RESTORES, scope.cancel)
+            try:
+                await self.node.agents.wait_change()
+            finally:
+                self.db.detach(RESTORES, scope.cancel)
 
     async def _do_work(self, work: LeaderWork) -> float:
         """Run a feature's work. A fault in it would otherwise end one leader after the other."""

@@ -44,7 +44,7 @@ def write(store: Store, *commands: Command[Any] | bytes, stamp: int | None = Non
     """
     payloads = tuple(one if isinstance(one, bytes) else encode(one) for one in commands)
     count = len(payloads)
-    stamps = (store.clock if stamp is None else stamp,) * count
+    stamps = (store.clock - store.clock_lead if stamp is None else stamp,) * count
     run = Entries(store.applied + 1, (1,) * count, stamps, bytes(count), payloads)
     return list(store.apply(run))
 

@@ -7,8 +7,9 @@ restored in between must return the same results as the others.
 
 The snapshot may come from another cluster with a longer log. Therefore it is *rebased*: everything
 counts as changed by the entry that restored it. So no index decreases, waiting readers get their
-news, and compare-and-set fails for values that were read before. The clock of the log and the
-versions of the features remain those of this cluster.
+news, and compare-and-set fails for values that were read before. The versions of the features
+remain those of this cluster. Its clock is put forward to that of the snapshot if it is behind,
+because rows may have times by which they expire.
 """
 
 from __future__ import annotations

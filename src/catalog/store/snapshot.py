@@ -45,6 +45,7 @@ class Summary:
     clock: int
     versions: Mapping[str, int]
     """The recorded versions of the features."""
+    clock_lead: int = 0
 
 
 @frozen

@@ -79,8 +79,10 @@ class Store:
         self.term = 0
         """The Raft term of the entry that is being applied."""
         self.clock = 0
-        """The time of the cluster in ms: the highest stamp of the entries. It is not the time of
-        day, and it stands still while there is no leader."""
+        """The time of the cluster in ms: the highest stamp of the entries, plus `clock_lead`. It is
+        not the time of day, and it stands still while there is no leader."""
+        self.clock_lead = 0
+        """The ms by which restored backups have put the clock forward."""
         self.command: Command[Any] | None = None
         """The command of the entry that is being applied."""
         self.in_transaction = False
@@ -189,7 +191,8 @@ class Store:
         try:
             for index, (term, stamp, payload) in enumerate(rows, entries.first):
                 command = self.command = self._decode(payload, index)
-                self.applied, self.term, self.clock = index, term, max(self.clock, stamp)
+                self.applied, self.term = index, term
+                self.clock = max(self.clock, stamp + self.clock_lead)
                 outcomes.append(self._apply(command))
         finally:
             self._writable, self.command = False, None
@@ -379,6 +382,8 @@ class Store:
 
     def replace_all(self, image: Image) -> None:
         """Replace all tables within the current entry; see `catalog.store.restore`."""
+        leap = max(0, image.summary.clock - self.clock)
+        self.clock, self.clock_lead = self.clock + leap, self.clock_lead + leap
         contents, shift_ms = dict(self._contents), self.clock - image.summary.clock
         for table, content in image.contents.items():
             if content.index or contents[table].index:
@@ -389,7 +394,7 @@ class Store:
 
     def after_recovery(self, index: int, stamp: int) -> None:
         """See `quorum.NoticesRecovery`. All rows count as changed, so subscribers start again."""
-        self.applied, self.clock = index, max(self.clock, stamp)
+        self.applied, self.clock = index, max(self.clock, stamp + self.clock_lead)
         self._writable = True
         try:
             self.replace_all(Image(self._summary(), self._contents))
@@ -397,10 +402,11 @@ class Store:
             self._writable = False
 
     def _summary(self) -> Summary:
-        return Summary(self.applied, self.clock, self.recorded_versions)
+        return Summary(self.applied, self.clock, self.recorded_versions, self.clock_lead)
 
     def _install(self, image: Image) -> None:
         self.applied, self.clock = image.summary.applied, image.summary.clock
+        self.clock_lead = image.summary.clock_lead
         self._set_contents(image.contents)
         self._set_versions(image.summary.versions)
         self.restored += 1

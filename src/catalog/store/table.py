@@ -197,9 +197,11 @@ class Rows(Content[Row]):
     def rebase(self, _previous: Self, _shift_ms: int) -> Self:
         """See `Content.rebase`."""
         index = self._changes.floor = self.db.applied
-        self._indexes.rebase(index)
         if self.table.has_log_indexes:
-            self._rows = {key: rebased(row, index) for key, row in self._rows.items()}
+            for key, row in tuple(self._rows.items()):  # a secondary index may depend on them
+                self._replace(key, row, rebased(row, index))
+        groups = (*self._groups, *((KEY, key) for key in self._rows))
+        self._indexes = Indexes(index, dict.fromkeys(groups, index))
         return self
 
     def _visible(self, keys: Iterable[str]) -> tuple[Row, ...]:

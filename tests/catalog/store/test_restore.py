@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
+from catalog.features.history.timeline import TIMELINE
 from catalog.features.kv.commands import LOCK_DELAYED, Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.queries import Get, Keys
 from catalog.features.services.checks import TtlCheck
@@ -130,6 +131,21 @@ def test_the_clock_continues_and_delays_keep_their_remaining_time(old, new):
     (late,) = write(new, Acquire("slow", b"", session="w"), stamp=7_000)
     assert LOCK_DELAYED == early.refusal
     assert late.ok
+
+
+def test_times_in_rows_lie_no_further_ahead_after_a_restore(old, new):
+    """The clock goes on from that of the backup, also on a replica that restarts afterwards."""
+    write(old, PutKey("x", b""), stamp=90_000)
+    write(new, *chunks_of(old.to_bytes()), stamp=2_000)
+    assert 2_000 == max(event.time_ms for event in new[TIMELINE].latest())
+
+    for replica in (new.copy(), new):
+        write(replica, PutKey("y", b""), stamp=3_000)
+        assert 91_000 == replica.clock
+        write(replica, *chunks_of(old.to_bytes()), stamp=4_000)
+        assert 92_000 == replica.clock
+        replica.after_recovery(5_000, 5_000)
+        assert 93_000 == replica.clock
 
 
 def spoilt(chunks):

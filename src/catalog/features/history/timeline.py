@@ -230,7 +230,7 @@ class Timeline(Content[HistoryEvent]):
     def leader_reported(self, new: RecordLeader) -> None:
         """Record an election, or a change of the configuration or the leader's clock."""
         self.record(None, None, None)
-        old, term, stamp = self.leader, self.db.term, self.db.clock
+        old, term, stamp = self.leader, self.db.term, self._stamp
         shift = new.time_ms - stamp - self._offset_ms
         self.leader = new
         self._offset_ms += shift
@@ -279,6 +279,11 @@ class Timeline(Content[HistoryEvent]):
         for one in known.values():
             add(f"resolved: {one.text}", status=Status.PASSING, peer=one.peer)
 
+    @property
+    def _stamp(self) -> int:
+        """The time of the cluster without the leaps at restores, in which no time has passed."""
+        return self.db.clock - self.db.clock_lead
+
     def _add(
         self,
         kind: HistoryKind,
@@ -290,7 +295,7 @@ class Timeline(Content[HistoryEvent]):
     ) -> None:
         """Append an event; without an origin it comes from the leader."""
         self.record(None, None, None)
-        index, term, stamp = self.db.applied, self.db.term, self.db.clock
+        index, term, stamp = self.db.applied, self.db.term, self._stamp
         if not origin:
             known = self.leader if term == self.leader_term else None
             origin = f"leader {known.leader}" if known else "leader"

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-import quorum
 import rumor
 from catalog import Command, Part, batches
 from catalog.features.services.commands import DeregisterNode
@@ -44,20 +43,19 @@ class Reconciler(Part):
     async def run(self) -> None:
         """Reconcile after changes and at intervals, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._repair_after_restores)
+            nursery.start_soon(self._announce_restores)
             await self._server.while_leading(self._reconcile)
 
-    async def _repair_after_restores(self) -> None:
-        """A backup has instances that have died since, and lacks new ones: correct that at once."""
+    async def _announce_restores(self) -> None:
+        """Tell the agents of each restore: a backup lacks their latest registrations."""
         server, db = self._server, self._server.db
         while True:
             restored = db.restored
             while db.restored == restored:  # a restore wakes the readers of all topics
                 await db.wait_change(SERVICE_TABLE.topic(BY_SERVICE, SERVERS))
             if server.raft.is_leader:
-                with suppress(quorum.QuorumError, rumor.AgentClosed):  # the intervals remain
+                with suppress(rumor.AgentClosed):  # the intervals remain
                     await server.node.gossip.publish(RESTORED, str(db.applied).encode())
-                    await self._reconcile()
 
     async def _reconcile(self) -> float:
         await self._server.barrier()
