@@ -7,8 +7,11 @@ The README's test commands leave this file out, because other tests cover the sa
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import json
+import os
 import pkgutil
+import signal
 import socket
 import subprocess
 import sys
@@ -23,22 +26,47 @@ import httpx
 import pytest
 import trio
 
+import catalog.blocking
 import catalog.testing
 import quorum.aio
 import quorum.blocking
 import quorum.testing
 import rumor.testing
 from benchmarks.cluster import free_ports
-from catalog import Status
+from catalog import AgentConfig, Status
 from catalog.features.local import probes
 from quorum import Config, JournalStorage, Members, TcpLinks, open_replica
 from quorum.batteries import Counter
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets
 from tests.simulation.test_rumor_simulate import Presence, everybody_is_seen
+from tests.test_readme import example
 
 PATIENCE = 180
 """Seconds for each step. Python starts slowly under Wine."""
+
+TERMINAL = """
+import ctypes, os, signal, subprocess, sys
+key, *line = sys.argv[1:]
+for number in (signal.SIGINT, getattr(signal, "SIGBREAK", signal.SIGINT)):
+    signal.signal(number, lambda *_: None)
+if sys.platform == "win32":
+    ctypes.windll.kernel32.SetConsoleCtrlHandler(None, False)  # a parent may have disabled Ctrl-C
+program = subprocess.Popen(line, stdin=subprocess.DEVNULL)
+try:
+    sys.stdin.read()
+    os.kill(0, getattr(signal, key))
+    sys.exit(program.wait(60))
+finally:
+    program.kill()
+"""
+"""Runs a program. When its input ends, it signals all processes of its terminal, as a key does."""
+
+CTRL_C = "CTRL_C_EVENT" if IS_WINDOWS else "SIGINT"
+KEYS = {CTRL_C: signal.SIGINT}
+"""The keys that stop a program, with the signals that it gets."""
+if sys.platform == "win32" and not hasattr(ctypes.windll.ntdll, "wine_get_version"):
+    KEYS["CTRL_BREAK_EVENT"] = signal.SIGBREAK  # Wine 8 cannot send it
 
 Start = Callable[..., subprocess.Popen[bytes]]
 
@@ -59,7 +87,34 @@ def start() -> Iterator[Start]:
 def run(*arguments):
     """Run a module as a program until it ends."""
     line = [sys.executable, "-m", *arguments]
-    return subprocess.run(line, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    return subprocess.run(
+        line, capture_output=True, encoding="utf-8", timeout=PATIENCE, check=False
+    )
+
+
+def interrupt(key, *arguments, after):
+    """Run Python, and press a key after some output. Return the status and the later output."""
+    with subprocess.Popen(
+        [sys.executable, "-c", TERMINAL, key, sys.executable, "-u", *arguments],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        encoding="utf-8",
+        start_new_session=True,
+        creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
+    ) as terminal:
+        assert any(after in line for line in terminal.stdout)
+        time.sleep(0.5)  # the program begins to wait
+        terminal.stdin.close()
+        rest = terminal.stdout.read()
+    return terminal.returncode, rest
+
+
+@pytest.fixture
+def agent():
+    """An agent in this process."""
+    with catalog.blocking.open_catalog(AgentConfig.dev(bind="127.0.0.1:0")) as opened:
+        yield opened
 
 
 def addresses(count):
@@ -174,6 +229,78 @@ def test_an_agent_serves_http_dns_and_the_command_line(start):
         impatient.sendto(query.to_wire(), ("127.0.0.1", port))
     for ask in (dns.query.udp, dns.query.udp, dns.query.tcp):
         assert 80 == ask(query, "127.0.0.1", port=port, timeout=PATIENCE).answer[0][0].port
+
+
+def test_the_consumer_of_the_readme_calls_its_provider(agent, start, tmp_path, monkeypatch):
+    """Both find their agent in the environment."""
+    (port,) = map(str, free_ports(1))
+    (tmp_path / "web.py").write_text(example("provider").replace("8000", port))
+    (tmp_path / "consumer.py").write_text(example("consumer"))
+    monkeypatch.setenv("CATALOG_AGENT", agent.address)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    start("uvicorn", "web:app", "--port", port)
+    deadline = time.monotonic() + PATIENCE
+    while not agent.lookup("web").instances and time.monotonic() < deadline:
+        time.sleep(0.2)
+
+    assert "hello\n" == run("consumer").stdout
+
+
+def test_the_command_line_prints_all_characters(agent):
+    """The default encoding of a pipe on Windows lacks most of them."""
+    agent.put("Łódź", b"")
+    assert "Łódź" in run("catalog", "kv", "list", "--agent", agent.address).stdout
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_a_key_stops_an_agent(key):
+    """It stops in order."""
+    line = ("-m", "catalog", "agent", "--dev", "--bind", *addresses(1))
+    status, rest = interrupt(key, *line, after="Ctrl-C")
+    assert (0, True) == (status, "a second signal" in rest), rest
+
+
+def test_ctrl_c_ends_a_blocking_call(agent):
+    """The call would wait for ever."""
+    program = f"""if True:
+        from catalog.blocking import connect
+        try:
+            with connect({agent.address!r}) as client, client.subscribe("web") as web:
+                for news in web:
+                    print("waiting")
+        except KeyboardInterrupt:
+            print("interrupted")
+    """
+    assert (0, "interrupted\n") == interrupt(CTRL_C, "-c", program, after="waiting")
+
+
+def test_a_program_runs_under_a_lock(agent):
+    """It learns the key, and its status is passed on."""
+    program = "import os; print(os.environ['CATALOG_LOCK_KEY']); exit(7)"
+    done = run("catalog", "lock", "--agent", agent.address, "job", sys.executable, "-c", program)
+    assert (7, "job\n") == (done.returncode, done.stdout), done.stderr
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_a_key_ends_a_program_and_releases_its_lock(agent, key):
+    """The output ends only when the program has ended too."""
+    program = f"""if True:
+        import signal, time
+        signal.signal({KEYS[key]:d}, signal.SIG_IGN)  # on Windows the key reaches it too
+        print("working", flush=True)
+        time.sleep(600)
+    """
+    line = ("-m", "catalog", "lock", "--agent", agent.address, "job", sys.executable, "-c", program)
+    assert (128 + KEYS[key], "") == interrupt(key, *line, after="working")
+    with catalog.blocking.fail_after(5), agent.lock("job"):
+        pass
+
+
+def test_ctrl_c_stops_the_demo_and_its_processes():
+    """It reaches only the demo, so no child seems to have died."""
+    status, rest = interrupt(CTRL_C, "-m", "catalog", "demo", "--partition", after="without any")
+    failures = [line for line in rest.splitlines() if line.startswith("FAILED")]
+    assert (130, ["FAILED: interrupted by SIGINT"]) == (status, failures), rest
 
 
 async def test_a_script_check_runs_or_says_why_not():

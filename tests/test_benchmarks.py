@@ -18,6 +18,8 @@ from benchmarks.cluster import Program
 from benchmarks.consul.cluster import LOAD
 from benchmarks.show import bars, machine
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
+
 ROOT = Path(__file__).resolve().parent.parent
 
 

@@ -23,7 +23,15 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PYTHON: Final = "3.12"
-PACKAGES: Final = (".[agent]", "hypothesis", "pytest", "pytest-trio", "pytest-xdist", "trustme")
+PACKAGES: Final = (
+    ".[agent]",
+    "hypothesis",
+    "pytest",
+    "pytest-trio",
+    "pytest-xdist",
+    "trustme",
+    "uvicorn",
+)
 
 RANDOM_LIBRARY: Final = """
 LIBRARY bcryptprimitives.dll

@@ -1,4 +1,4 @@
-"""The differences between Linux, macOS and Windows: files, sockets, forks and signals.
+"""The differences between Linux, macOS and Windows: files, sockets, processes and signals.
 
 No other module asks which system it runs on, unless its whole purpose belongs to one system.
 """
@@ -12,8 +12,11 @@ import socket
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack, nullcontext, suppress
+from io import TextIOWrapper
+from math import inf
 from pathlib import Path
 from threading import Lock
+from time import monotonic
 from typing import Final
 
 import trio
@@ -36,7 +39,14 @@ PORT_TAKEN: Final = (errno.EADDRINUSE, errno.EACCES) if IS_WINDOWS else (errno.E
 """The errors of `bind` after which another port may work. Windows reserves ranges of ports."""
 IP_PKTINFO: Final = 8 if sys.platform == "linux" else None
 """The option that reports the destination of each datagram, which Python 3.11 does not name."""
+DATAGRAM_BYTES_MAX: Final = 65_535
+"""No UDP datagram is larger."""
 
+NEW_PROCESS_GROUP: Final = 0x200 if IS_WINDOWS else 0
+"""The `creationflags` that keep Ctrl-C from a child on Windows, like `start_new_session`."""
+
+_INTERRUPT_SECONDS: Final = 0.1
+"""The longest time for which a waiting thread overlooks Ctrl-C on Windows."""
 _WINSOCK_ERRORS: Final = range(10_000, 12_000)
 _SEEKING: Final = Lock()
 """Makes a seek and the following read or write one step, on a system without `pread`."""
@@ -83,6 +93,16 @@ if sys.platform == "win32":
             code = ctypes.get_last_error()
             raise OSError(None, ctypes.FormatError(code), str(path), code)
         return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
+
+
+def use_utf8_streams() -> None:
+    """Read and write pipes and files in UTF-8 on Windows, as Python does by itself from 3.15 on.
+
+    Their default there is a code page that lacks most characters.
+    """
+    for stream in (sys.stdin, sys.stdout, sys.stderr):
+        if IS_WINDOWS and isinstance(stream, TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def remove_unless_open(path: Path) -> None:
@@ -175,12 +195,18 @@ def lock_file(path: Path) -> ExitStack:
 
 
 def open_socket(family: socket.AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    """Return a socket to bind. One for IPv6 serves IPv4 too, unless Linux is told otherwise."""
+    """Return a socket to bind. One for IPv6 serves IPv4 too, unless Linux is told otherwise.
+
+    macOS refuses a datagram that exceeds the send buffer, which has 9,216 bytes by default.
+    """
     opened = socket.socket(family, kind)
     if IS_WINDOWS and family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
     if not IS_WINDOWS and kind == socket.SOCK_STREAM:  # there two processes could share the port
         opened.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    send_buffer = (socket.SOL_SOCKET, socket.SO_SNDBUF)
+    if kind == socket.SOCK_DGRAM and opened.getsockopt(*send_buffer) < DATAGRAM_BYTES_MAX:
+        opened.setsockopt(*send_buffer, DATAGRAM_BYTES_MAX)
     return opened
 
 
@@ -225,6 +251,19 @@ def register_at_fork(**handlers: Callable[[], object]) -> None:
     """See `os.register_at_fork`. A system without `fork` never calls the handlers."""
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(**handlers)
+
+
+def acquire(lock: Lock, seconds: float) -> bool:
+    """Wait at most this long for a lock, and return whether it was acquired. Ctrl-C ends the wait.
+
+    On Windows a signal does not wake a thread that waits for a lock, so it waits in short steps.
+    """
+    if IS_WINDOWS:
+        deadline = monotonic() + seconds
+        while (seconds := deadline - monotonic()) > _INTERRUPT_SECONDS:
+            if lock.acquire(timeout=_INTERRUPT_SECONDS):
+                return True
+    return lock.acquire() if seconds == inf else lock.acquire(timeout=max(0.0, seconds))
 
 
 def end_process_group(pid: int, *, force: bool) -> None:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import errno
+import io
 import os
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import closing
+from datetime import UTC, datetime
+from math import inf
 from types import SimpleNamespace
 
 import pytest
@@ -19,6 +24,8 @@ import rumor
 from catalog.balancer import Balancers
 from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
 from quorum.batteries import Counter
+from quorum.machine import cattrs_types
+from quorum.machine.conversion import Form
 from quorum.sqlite.files import Files
 from quorum.storage.disk import RealDisk
 from quorum.testing import simulate
@@ -94,6 +101,63 @@ def test_sqlite_syncs_to_the_drive_on_macos(tmp_path):
     """Without the setting it would use `fsync` there."""
     with closing(Files(tmp_path)) as files:
         assert [(1,)] == list(files.writer.run("PRAGMA fullfsync"))
+
+
+def test_a_socket_has_room_for_the_largest_datagram_on_macos(monkeypatch):
+    """`datagram_bytes_max` may be larger than the default of its send buffer."""
+
+    class Small(socket.socket):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            self.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 9216)
+
+    monkeypatch.setattr(socket, "socket", Small)
+    with system.open_socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        assert udp.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) >= 65_507
+
+
+@pytest.mark.parametrize("year", [1700, 1969, 2239])
+def test_a_time_before_1970_is_read_on_windows(monkeypatch, year):
+    """There `fromtimestamp` raises an `OSError` for it, which would stop the server."""
+    form, moment = Form(datetime), datetime(year, 7, 20, 20, 17, 40, 999_999, tzinfo=UTC)
+    plain = form.plain(moment)
+    monkeypatch.setattr(cattrs_types, "datetime", None)
+
+    assert moment == form.typed(plain)
+
+
+def test_ctrl_c_ends_the_wait_for_a_lock_on_windows(monkeypatch):
+    """Like a signal there, `interrupt_main` does not wake the thread."""
+    monkeypatch.setattr(system, "IS_WINDOWS", True)
+    lock, too_late = threading.Lock(), threading.Event()
+    assert (True, False) == (system.acquire(lock, inf), system.acquire(lock, 0.15))
+
+    def wait():
+        threading.Timer(0.05, _thread.interrupt_main).start()
+        system.acquire(lock, inf)
+
+    def give_up():
+        too_late.set()
+        lock.release()
+
+    rescue = threading.Timer(30, give_up)
+    rescue.start()
+    with pytest.raises(KeyboardInterrupt):
+        wait()
+    rescue.cancel()
+    assert not too_late.is_set()
+
+
+def test_output_to_a_pipe_has_all_characters_on_windows(monkeypatch):
+    """Its code page could not encode this name."""
+    pipe = io.BytesIO()
+    monkeypatch.setattr(system, "IS_WINDOWS", True)
+    streams = SimpleNamespace(stdin=None, stdout=io.TextIOWrapper(pipe, "cp1252"), stderr=None)
+    monkeypatch.setattr(system, "sys", streams)
+    system.use_utf8_streams()
+    print("Łódź", end="", file=streams.stdout, flush=True)
+
+    assert "Łódź".encode() == pipe.getvalue()
 
 
 def test_a_unix_socket_is_refused_with_advice_on_a_system_without_them(monkeypatch):

@@ -239,6 +239,7 @@ class Disk:
             return replace(path, target)
 
         monkeypatch.setattr(os, "write", do_write)
+        monkeypatch.setattr("quorumkit.system.fcntl", None)  # macOS would sync with it
         monkeypatch.setattr(os, "fsync", do_sync)
         monkeypatch.setattr(os, "fdatasync", do_sync, raising=False)
         monkeypatch.setattr(Path, "replace", do_replace)

@@ -30,6 +30,8 @@ from quorum.machine.unions import NATIVE_TYPES, needs_hooks, union_hooks
 
 T = TypeVar("T")
 
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
 _TIMESTAMP_YEARS: Final = range(1700, 2240)
 """The years in which a float has room for the microseconds of a timestamp."""
 
@@ -128,7 +130,7 @@ def _plain_datetime(moment: datetime) -> float | str:
 
 def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
     if not isinstance(plain, str):
-        return datetime.fromtimestamp(plain, UTC)
+        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
     text, _, name = plain.partition(" ")
     moment = datetime.fromisoformat(text)
     offset = moment.utcoffset()

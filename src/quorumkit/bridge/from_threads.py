@@ -31,7 +31,7 @@ from quorumkit.bridge.callers import (
 from quorumkit.bridge.opening import Opening
 from quorumkit.bridge.portal import Portal, Start, open_portal, with_portal
 from quorumkit.bridge.wake_chain import Sleeper, WakeChain
-from quorumkit.system import require_real_threads
+from quorumkit.system import acquire, require_real_threads
 
 A = TypeVar("A")
 F = TypeVar("F")
@@ -110,10 +110,7 @@ class ThreadCallers(Callers[Sleeper]):
         try:
             self._post(start, sleeper.reply)
             self._chain.before_sleep()
-            if deadline == inf:
-                was_woken = sleeper.asleep.acquire()
-            else:
-                was_woken = sleeper.asleep.acquire(timeout=max(0.0, deadline - monotonic()))
+            was_woken = acquire(sleeper.asleep, deadline - monotonic())
             result = sleeper.result
         finally:  # also after KeyboardInterrupt
             self._chain.after_sleep(sleeper)

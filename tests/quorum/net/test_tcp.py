@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from hashlib import sha256
@@ -108,7 +109,7 @@ async def test_a_peer_whose_process_has_ended_is_reported(nursery, monkeypatch):
         ann.send([Send("bob", TimeoutNow(1))])
         await wait_until(lambda: others.events)
         await trio.sleep(0.1)
-        bob._peers["ann"].connections[-1]._socket.shutdown(socket.SHUT_RDWR)
+        bob._peers["ann"].connections[-1]._stream.socket.shutdown(socket.SHUT_RDWR)
         await trio.sleep(0.1)
         assert [] == mailbox.gone
         ann.send([Send("bob", TimeoutNow(2))])
@@ -178,9 +179,10 @@ async def test_open_server_reports_a_port_in_use(nursery, machine):
     bob, _ = await open_links(nursery, "bob")
     port = int(bob.address.rpartition(":")[2])
     links = TcpLinks("ann", "test", listen=("127.0.0.1", port))
-    with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{port}: .* in use"):
+    with pytest.raises(OSError, match=rf"cannot listen on 127.0.0.1:{port}: \w") as caught:
         async with open_server("ann", machine, storage=MemoryStorage(), links=links):
             pytest.fail("the server was opened")
+    assert errno.EADDRINUSE == caught.value.errno
 
 
 async def test_another_cluster_is_refused_on_both_sides(nursery, caplog):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
+import sys
 import threading
 import time
 from typing import Any
@@ -47,6 +48,8 @@ def quick(*, fork=True):
 @pytest.fixture
 def forks(monkeypatch):
     """The process IDs of all forked children. Threads of other tests do not prevent a fork."""
+    if sys.platform != "linux":
+        pytest.skip("only Linux takes snapshots in a forked process")
     children, fork = [], os.fork
 
     def counted():

@@ -14,6 +14,7 @@ from importlib.util import find_spec
 
 from catalog.interfaces.exit_status import FAILED, Failure
 from quorumkit.errors import first_error
+from quorumkit.system import use_utf8_streams
 
 __all__ = ["main"]
 
@@ -25,6 +26,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return FAILED
     from catalog.interfaces.cli.app import run  # noqa: PLC0415 - an extra
 
+    use_utf8_streams()
     try:
         return run(sys.argv[1:] if arguments is None else arguments)
     except Failure as failure:

@@ -19,6 +19,8 @@ from pathlib import Path
 import trio
 from attrs import define, field
 
+from quorumkit.system import NEW_PROCESS_GROUP
+
 LOOK_SECONDS = 0.05
 """The interval for checking whether a child has exited."""
 LAST_WORDS_CHARS = 300
@@ -119,6 +121,7 @@ class Supervisor:
                 stdout=subprocess.PIPE if piped else errors,
                 stderr=errors,
                 start_new_session=True,
+                creationflags=NEW_PROCESS_GROUP,
             )
         child = Child(name, process, log)
         self.children.append(child)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -186,6 +187,7 @@ async def test_the_audit_log_says_who_asked_for_what(agents, acl, make_token, ev
     assert not re.search(f"{secret}|precious|root", text)
 
 
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="macOS has no /dev/full")
 def test_the_audit_log_is_rotated_and_reports_a_failure_once(acl, tmp_path, caplog):
     """Callers notice neither."""
     small = evolve(acl, audit_log_bytes_max=4096, audit_log_files_max=2)
