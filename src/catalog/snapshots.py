@@ -26,7 +26,7 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
-from catalog.api import Catalog
+from catalog.client import Registry
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, ProtocolError, Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
@@ -68,7 +68,7 @@ class Saved:
         }
 
 
-async def save(catalog: Catalog) -> AsyncIterator[bytes]:
+async def save(catalog: Registry) -> AsyncIterator[bytes]:
     """Yield the parts of a snapshot file, which has everything that was acknowledged before.
 
     Raises:
@@ -192,7 +192,7 @@ def _decompressed(data: bytes) -> bytes:
     return found
 
 
-async def restore(catalog: Catalog, data: bytes) -> int:
+async def restore(catalog: Registry, data: bytes) -> int:
     """Replace the whole registry with the contents of a snapshot file; return the entry's index.
 
     Nothing changes before the last part has arrived: an interrupted restoration has no effect.

@@ -201,8 +201,13 @@ def test_a_holder_learns_that_its_connection_was_closed(address):
 def test_a_holder_learns_that_its_ttl_is_over_while_trio_is_busy(registry, monkeypatch):
     """That is also the state of a process that continues after a pause."""
     is_busy, resume = threading.Event(), threading.Event()
+
+    def keep_busy() -> None:
+        is_busy.set()
+        resume.wait(PATIENCE)
+
     with registry.lock("busy") as held, monkeypatch.context() as patch:
-        registry.callers.portal.call_soon(lambda: is_busy.set() or resume.wait(PATIENCE))
+        registry.callers.portal.call_soon(keep_busy)
         assert is_busy.wait(PATIENCE)
         patch.setattr(held.inner.session, "_alive_until", 0.0)  # the tests' clock ignores pauses
         lost = held.lost

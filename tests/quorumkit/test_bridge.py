@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 import time
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import copy_context
@@ -392,7 +393,7 @@ async def test_a_task_that_gives_up_reading_misses_no_error(callers):
     """A watch reports the restore of its cluster only once."""
     has_raised = threading.Event()
 
-    class Once:
+    class Once(AsyncIterator[str]):
         async def __anext__(self):
             if has_raised.is_set():
                 return "an older item"

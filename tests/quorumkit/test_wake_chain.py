@@ -6,7 +6,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from queue import SimpleQueue
-from threading import Event, main_thread
+from threading import Event, get_ident
 
 import pytest
 import trio
@@ -107,7 +107,7 @@ def test_a_call_that_times_out_does_not_return_an_earlier_result():
 @pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="Windows cannot signal a thread")
 def test_a_signal_handler_of_a_waiting_thread_stops_no_chain():
     """The handler waits for a call that is answered together with the one that it interrupted."""
-    replies, is_handling, results = [], Event(), []
+    replies, is_handling, results, waiting = [], Event(), [], get_ident()
 
     def answer_both(reply):
         for each in (*replies, reply):
@@ -116,7 +116,7 @@ def test_a_signal_handler_of_a_waiting_thread_stops_no_chain():
     def interrupt():
         while not is_handling.wait(0.01):
             if replies:
-                signal.pthread_kill(main_thread().ident, signal.SIGUSR1)
+                signal.pthread_kill(waiting, signal.SIGUSR1)
         return callers.wait(answer_both)
 
     def handle(*_):

@@ -248,12 +248,16 @@ async def test_a_query_that_meets_the_stop_of_its_server_raises_stopped(nursery,
     cluster = await start_cluster(nursery, tmp_path, names=("ann",))
     replica, has_begun = cluster.replicas["ann"], threading.Event()
 
+    def endless(shop: Shop) -> None:
+        has_begun.set()
+        shop.select(ENDLESS)
+
     async def stop() -> None:
         await until(has_begun.is_set)
         await cluster.stop("ann")
 
     nursery.start_soon(stop)
     with pytest.raises(Stopped):
-        await replica.look(lambda shop: has_begun.set() or shop.select(ENDLESS))
+        await replica.look(endless)
     with pytest.raises(Stopped):
         replica.peek(Shop.names)
