@@ -50,7 +50,7 @@ from quorum.core.messages import (
     SnapshotMark,
 )
 from quorum.core.raft import Raft
-from quorum.errors import DiskStalled, QuorumError, Stopped
+from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
 from quorum.machine.state_machine import as_comparable
 from quorum.net.link import FindsCluster, Link
@@ -298,10 +298,8 @@ class Loop:
         statistics = self.core.statistics()
         if old.role is not Role.LEADER and statistics.removed:
             self.pending.server_removed()
-        if statistics.stalled:
-            self.snapshots.fail_callers(lambda: DiskStalled(None))
-            if len(statistics.members.voters) > 1:  # else none can do better
-                self.pending.disk_stalled()
+        if statistics.stalled and len(statistics.members.voters) > 1:  # else none can do better
+            self.pending.disk_stalled()
         if new.role is not Role.LEADER:
             self._sender.cancel()
         if new.leader not in (None, self._last_leader):

@@ -42,6 +42,7 @@ from quorum.trio.loop import Loop
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.recovery import finish_recovery
 from quorumkit.addresses import parse_address
+from quorumkit.nursery import background_tasks
 from quorumkit.system import require_trio
 
 T = TypeVar("T")
@@ -243,8 +244,11 @@ class Server:
         """Save the state now, as of the last entry applied here; return the index of that entry.
 
         The log before it is deleted, up to `Config.tail_entries`, so this server restarts quickly
-        afterwards. Raise `SnapshotFailed` if the state cannot be saved, `DiskStalled` and
-        `Stopped`. A large state needs its time, so the timeout of `open_server` does not apply.
+        afterwards. Raise `SnapshotFailed` if the state cannot be saved, and `Stopped`.
+
+        A large state needs its time, so the timeout of `open_server` does not apply. But this
+        raises `DiskStalled` if a write of the log stalls, or if the disk keeps the snapshot for
+        five times `Config.disk_grace` plus a second for each MiB. It may still be saved later.
         """
         self._pending.raise_if_closed()
         if self.statistics().stalled:
@@ -252,7 +256,9 @@ class Server:
         if self.applied_index == 0:
             await trio.lowlevel.checkpoint()
             return 0
-        index: Index = await self._loop.snapshots.request().wait()
+        async with background_tasks() as nursery:
+            nursery.start_soon(self._raise_when_stalled)
+            index: Index = await self._loop.snapshots.request().wait()
         while self.statistics().snapshot_index < index:  # until the next turn of the loop
             self._pending.raise_if_closed()
             await trio.lowlevel.checkpoint()
@@ -271,6 +277,18 @@ class Server:
         with closing(snapshot):
             await write_backup(Path(path), mark, snapshot, disk)
         return mark.index
+
+    async def _raise_when_stalled(self) -> None:
+        """Raise `DiskStalled` once a write of the log, or a step of a snapshot, takes too long."""
+        config, snapshots = self._loop.config, self._loop.snapshots
+        work, deadline = None, inf
+        while not self.statistics().stalled and trio.current_time() < deadline:
+            await trio.sleep(config.heartbeat)
+            if snapshots.disk_work is not work:
+                work = snapshots.disk_work
+                seconds = inf if work is None else work.seconds_max(config.disk_grace)
+                deadline = trio.current_time() + seconds
+        raise DiskStalled(None)
 
     def _best_successor(self) -> NodeId:
         statistics = self.statistics()

@@ -16,6 +16,7 @@ from logging import ERROR, WARNING
 from time import perf_counter
 
 import trio
+from attrs import frozen
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
 from quorum.core.futures import MakeError
@@ -37,6 +38,26 @@ RETRY_SECONDS_MAX = 600.0
 
 SLOW_SECONDS = 0.1
 """If the event loop is blocked for longer, the log says so: heartbeats are late meanwhile."""
+
+DISK_GRACES = 5
+DISK_BYTES_PER_SECOND = 1 << 20
+"""The disk has stalled if it keeps a snapshot for so many times `Config.disk_grace`, and in
+addition for as long as its bytes take at this rate."""
+
+CHECKPOINT_BYTES = 64 << 20
+"""The sync of a machine on disk, whose size is unknown, gets the time of so many bytes."""
+
+
+@frozen(eq=False)
+class DiskWork:
+    """One step of a snapshot that waits only for the disk, not for the state machine."""
+
+    size: int
+    """The bytes that the disk may have to write and read back."""
+
+    def seconds_max(self, disk_grace: float) -> float:
+        """Return the time after which the disk counts as stalled."""
+        return DISK_GRACES * disk_grace + self.size / DISK_BYTES_PER_SECOND
 
 
 class SnapshotTaker:
@@ -63,6 +84,8 @@ class SnapshotTaker:
         self._waiters: list[Waiter] = []
         """Callers of `request` for whom no snapshot has begun."""
         self._requested = trio.Event()
+        self.disk_work: DiskWork | None = None
+        """The present step of the snapshot under way, if it is the disk's. Threads set this too."""
 
     def request(self) -> Waiter:
         """Ask for a snapshot of everything applied so far; the answer is its index.
@@ -78,10 +101,6 @@ class SnapshotTaker:
     def close(self, error: MakeError) -> None:
         """Give up the snapshot under way; all callers get this error."""
         self._closed = True
-        self.fail_callers(error)
-
-    def fail_callers(self, error: MakeError) -> None:
-        """End the wait of all callers with this error. A snapshot that is under way goes on."""
         for waiter in (*self._served, *self._waiters):
             waiter.fail(error())
         self._served, self._waiters = [], []
@@ -91,7 +110,7 @@ class SnapshotTaker:
         self._served, self._waiters = self._waiters, []
         self._requested = trio.Event()
         if self._host.directory is not None:  # a failed sync must stop the server
-            await self._host.call(partial(self._host.sync, mark.index))
+            await self._host.call(partial(self._sync, mark))
             nursery.start_soon(self._save, mark, CHECKPOINT)
             return
         try:
@@ -106,6 +125,10 @@ class SnapshotTaker:
             nursery.start_soon(self._fail, mark, _not_taken(error))
             return
         nursery.start_soon(self._save, mark, data)
+
+    def _sync(self, mark: SnapshotMark) -> None:
+        self.disk_work = DiskWork(CHECKPOINT_BYTES)
+        self._host.sync(mark.index)
 
     def _take_inline(self) -> SnapshotData:
         began = perf_counter()
@@ -130,24 +153,27 @@ class SnapshotTaker:
 
     def _chunks(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the machine's chunks until the server stops; runs in a thread of the storage."""
+        size = 0
         while not self._closed:
+            self.disk_work = None
             try:
                 chunk = next(chunks, None)
-                if chunk is None:
-                    return
-                if not isinstance(chunk, bytes):
+                if not isinstance(chunk, bytes | None):
                     raise TypeError(f"a chunk is bytes, not {type(chunk).__name__}")  # noqa: TRY301 - an error of the machine like any other
             except ChildLost:
                 raise
             except Exception as error:
                 raise _not_taken(error) from error
+            size += len(chunk or b"")
+            self.disk_work = DiskWork(size)
+            if chunk is None:
+                return
             yield chunk
         raise _Abandoned
 
     async def _save(self, mark: SnapshotMark, data: SnapshotData) -> None:
         try:
-            await self._storage.save_snapshot(mark, data)
-            await self._read_back(mark)
+            await self._write(mark, data)
         except _Abandoned:
             return
         except ChildLost as error:
@@ -163,6 +189,14 @@ class SnapshotTaker:
         self._inbox.put(Compacted(mark, keep_tail=not getattr(self._storage, "is_full", False)))
         while self._served:
             self._served.pop().settle(mark.index)
+
+    async def _write(self, mark: SnapshotMark, data: SnapshotData) -> None:
+        self.disk_work = DiskWork(len(data) if isinstance(data, bytes) else 0)
+        try:
+            await self._storage.save_snapshot(mark, data)
+            await self._read_back(mark)
+        finally:
+            self.disk_work = None
 
     async def _read_back(self, mark: SnapshotMark) -> None:
         """Check the saved snapshot before it replaces the log."""

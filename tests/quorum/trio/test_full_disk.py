@@ -73,6 +73,23 @@ async def test_a_server_goes_on_when_its_log_has_filled_the_disk(
         assert count + 1 == await server.propose(b"")
 
 
+async def test_the_snapshot_that_makes_room_may_take_long(autojump_clock, monkeypatch):
+    """The write that waits for it makes the disk count as stalled, but the server goes on."""
+    save = JournalStorage.save_snapshot
+
+    async def save_slowly(*arguments):
+        await trio.sleep(2 * Config().disk_grace)
+        await save(*arguments)
+
+    monkeypatch.setattr(JournalStorage, "save_snapshot", save_slowly)
+    async with alone(FaultyDisk(space=SPACE), Counter()) as server:
+        await server.wait_leader()
+        while not server.statistics().snapshot_index:
+            await server.propose(bytes(50_000))
+        await server.wait_leader()
+        await server.propose(bytes(50_000))
+
+
 async def test_a_snapshot_on_a_full_disk_replaces_the_whole_log(autojump_clock):
     """The server starts on that disk, and keeps no tail."""
     disk = FaultyDisk(space=SPACE)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from contextlib import asynccontextmanager
 from functools import partial
+from math import inf
 
 import pytest
 import trio
+import trio.testing
 
 import quorum
 from benchmarks.cluster import free_ports
 from quorum import Config, Members, MemoryNetwork, MemoryStorage, Unavailable
 from quorum.batteries import Counter
 from quorum.health import check
+from tests.quorum.trio.test_full_disk import Counter as Padded
 
 NAMES = ("ann", "bob", "cem")
 
@@ -150,3 +153,43 @@ async def test_a_snapshot_under_way_ends_when_the_disk_stalls(autojump_clock, si
         disks[sick].hangs = False
         await replicas[sick].do(Counter.add, 1)
         assert server.applied_index <= await server.take_snapshot()
+
+
+@pytest.mark.parametrize("sick", [0, 1], ids=["leader", "follower"])
+async def test_a_snapshot_ends_when_only_its_own_write_hangs(autojump_clock, sick, tmp_path):
+    """The server is idle. The second caller waits behind the first one's snapshot."""
+    async with counters() as (replicas, disks):
+        server = replicas[sick].server
+        await trio.sleep(1)
+        disks[sick].hangs = True
+        for request in (server.take_snapshot, partial(server.backup, tmp_path / "backup")):
+            with trio.fail_after(12), pytest.raises(quorum.DiskStalled):
+                await request()
+        assert not server.statistics().stalled
+        disks[sick].hangs = False
+        assert server.applied_index == await server.take_snapshot()
+
+
+async def test_a_snapshot_gets_time_for_its_size_and_for_its_machine(autojump_clock):
+    """Here the machine needs 20 s for a chunk, and the disk 20 s for 16 MiB."""
+
+    class Slow(MemoryStorage):
+        async def save_snapshot(self, mark, data):
+            next(data)
+            await trio.sleep(20)
+            autojump_clock.autojump_threshold = inf  # the machine's thread moves the clock now
+            await super().save_snapshot(mark, data)
+            autojump_clock.autojump_threshold = 0
+
+    class Large(Padded):
+        def snapshot(self):
+            yield bytes(16 << 20)
+            for _ in range(20):
+                trio.from_thread.run_sync(autojump_clock.jump, 1)
+                trio.from_thread.run(trio.testing.wait_all_tasks_blocked)
+
+    parts = {"storage": Slow(members=Members(["ann"])), "links": MemoryNetwork().link("ann")}
+    async with quorum.open_server("ann", Large(), **parts) as server:
+        await server.wait_leader()
+        await server.propose(b"")
+        assert server.applied_index == await server.take_snapshot()
