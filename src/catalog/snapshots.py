@@ -32,6 +32,7 @@ from catalog.errors import CatalogError, ProtocolError, Refused
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot import parts_by_table
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
+from quorumkit.versions import check_header
 
 MARK: Final = b"catalog-snapshot/1\n"
 HEAD_BYTES_MAX: Final = 4096
@@ -139,7 +140,7 @@ def unpack(data: bytes) -> Saved:
     """
     if data.startswith(GZIP_MARK):
         data = _decompressed(data)
-        if not data.startswith(MARK):
+        if not data.startswith(MARK.rstrip(b"0123456789\n")):  # of any version
             data = _from_archive(data)
     head, image = _head(data)
     try:
@@ -167,6 +168,7 @@ def index_of(first: bytes) -> int:
 
 def _head(data: bytes) -> tuple[dict[str, Any], bytes]:
     """Return a snapshot's header, and the bytes after it."""
+    check_header(data, MARK, file="the snapshot", error=ProtocolError)
     if not data.startswith(MARK):
         raise ProtocolError(
             f"this is not a snapshot of the catalog: it begins with {data[:20]!r}, not {MARK!r}"

@@ -41,6 +41,7 @@ from quorum.errors import Stopped as Stopped
 from quorum.errors import StorageError as StorageError
 from quorum.errors import Superseded as Superseded
 from quorum.errors import Unavailable as Unavailable
+from quorum.errors import UnsupportedFormat as UnsupportedFormat
 from quorum.errors import WrongCluster as WrongCluster
 from quorum.errors import WrongDirectory as WrongDirectory
 from quorum.machine.commands import NOW as NOW

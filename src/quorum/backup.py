@@ -28,7 +28,7 @@ from quorum.net.tls import Tls
 from quorum.storage import CHUNK_BYTES, Storage
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_storage import JournalStorage
-from quorum.storage.snapshot_file import SnapshotFile, check_snapshot
+from quorum.storage.snapshot_file import SnapshotFile, check_snapshot, check_snapshot_format
 from quorum.trio.recovery import begin_recovery
 from quorum.trio.remote.client import TIMEOUT, connect
 from quorumkit.addresses import parse_address
@@ -55,11 +55,13 @@ async def restore(
 
     Raises:
         StorageError: the file is damaged, or the storage is not empty; nothing was restored.
+        UnsupportedFormat: the file is of a release that is too far from this one.
         ConfigError: see `quorum.recover.recover`.
         OSError: the file cannot be read.
 
     """
     with closing((disk or RealDisk()).open(Path(path))) as source:
+        check_snapshot_format(str(path), source)
         try:
             backup = check_snapshot(source)
         except ValueError as error:

@@ -26,6 +26,7 @@ QuorumError
     ├── DiskFull             the log has no room, even after a snapshot; free some space
     ├── SnapshotFailed       one snapshot was not saved; the server continues
     ├── CorruptJournal       damage that no crash explains; nothing was changed
+    ├── UnsupportedFormat    a file of another release of quorumkit; not damaged, and not touched
     └── WrongDirectory       the directory belongs to another server or cluster; not touched
 """
 
@@ -222,6 +223,13 @@ class CorruptJournal(StorageError):
     """A description of the damage."""
     intact: int | None = None
     """The index of the last intact entry, or None if it is unknown."""
+
+
+class UnsupportedFormat(StorageError):
+    """Another release of quorumkit wrote a file in a format that this one does not read.
+
+    The file is intact, and was not changed. Use the release that wrote it.
+    """
 
 
 class WrongDirectory(StorageError):

@@ -14,18 +14,30 @@ from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 
 from quorum.core.effects import Persist, Trim
-from quorum.errors import CorruptJournal
+from quorum.errors import CorruptJournal, UnsupportedFormat
 from quorum.storage.disk import Disk, RealDisk, Source
 from quorum.storage.journal_files import read_segments
 from quorum.storage.record_bodies import Opening, unpack_body
 from quorum.storage.record_format import ChainEnd, Record, judge_tail, read_record
-from quorum.storage.recovery import Segment, chained_records, recover
+from quorum.storage.recovery import Segment, chained_records, check_journal_format, recover
 from quorum.storage.replay import Outline
-from quorum.storage.snapshot_file import check_snapshot, parse_snapshot_name, snapshot_name
+from quorum.storage.snapshot_file import (
+    check_snapshot,
+    check_snapshot_format,
+    parse_snapshot_name,
+    snapshot_name,
+)
 
 
 def describe(directory: Path, *, disk: Disk, each_record: bool = False) -> Iterator[str]:
-    """Yield lines about a data directory; the last one begins with "ok" or "damaged"."""
+    """Yield lines about a data directory; the last begins with "ok", "damaged" or "refused"."""
+    try:
+        yield from _describe_files(directory, disk=disk, each_record=each_record)
+    except UnsupportedFormat as error:
+        yield f"refused: {error}"
+
+
+def _describe_files(directory: Path, *, disk: Disk, each_record: bool) -> Iterator[str]:
     names = disk.names(directory)
     owner: Opening | None = None
     for segment in read_segments(disk, directory):
@@ -62,6 +74,7 @@ def _describe_segment(
     if first is None:
         yield f"{segment.name}: {len(data)} bytes, does not begin with a whole record"
         return None
+    check_journal_format(segment.name, first)
     start = ChainEnd(first.chain_end.sequence - 1, first.previous)
     found = list(chained_records(data, 0, start))
     last = found[-1]
@@ -110,6 +123,7 @@ def _outline(outline: Outline) -> str:
 
 def _describe_snapshot(name: str, source: Source) -> str:
     try:
+        check_snapshot_format(name, source)
         found = check_snapshot(source)
     except ValueError as error:
         return f"{name}: damaged: {error}"

@@ -1,17 +1,20 @@
-"""The rule by which the two ends of a connection agree on a version of their protocol.
+"""Versions of protocols and of file formats.
 
-Each end offers a range in its greeting, and both use the highest version that is in both ranges.
-So that every release can read the offer of every other, the layout of a greeting never changes: a
-later release may only add fields at its end, and those are ignored here.
+Each end of a connection offers a range in its greeting, and both use the highest version that is in
+both ranges. So that every release can read the offer of every other, the layout of a greeting never
+changes: a later release may only add fields at its end, and those are ignored here.
+
+A file of another version is refused as such, so that nobody takes it for a damaged one.
 
 `docs/compatibility.md` has the promise to users, and the steps to add a version.
 """
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
-__all__ = ["Versions", "negotiate"]
+__all__ = ["Versions", "check_format", "check_header", "negotiate"]
 
 
 class Versions(NamedTuple):
@@ -41,3 +44,20 @@ def negotiate(
             f"upgrade {older}, one release of quorumkit at a time"
         )
     return version
+
+
+def check_format(found: int, ours: int, *, file: object, error: type[Exception]) -> None:
+    """Raise `error` unless the version of a file's format is ours; `file` names it."""
+    if found != ours:
+        raise error(
+            f"{file} has format {found}, and this release of quorumkit reads format {ours}. It is "
+            f"not damaged, and was not changed: use the {'later' if found > ours else 'earlier'} "
+            f"release that wrote it"
+        )
+
+
+def check_header(data: bytes, header: bytes, *, file: object, error: type[Exception]) -> None:
+    """Like `check_format`, for a header line that ends with the version. Ignore all other data."""
+    prefix = header.rstrip(b"0123456789\n")
+    if found := re.match(re.escape(prefix) + rb"(\d{1,9})\n", data):
+        check_format(int(found[1]), int(header.removeprefix(prefix)), file=file, error=error)

@@ -32,6 +32,7 @@ import cbor2
 from attrs import define, field
 
 from quorumkit.system import sync_directory, sync_file
+from quorumkit.versions import check_header
 from rumor.core.messages import Address, Incarnation, Name
 from rumor.errors import ConfigError, ProtocolError
 from rumor.wire.codec import loads
@@ -137,8 +138,8 @@ def _record_at(data: bytes, at: int) -> tuple[Record, int]:
 class SnapshotFile:
     """The snapshot file of one member; only one agent may use it at a time.
 
-    Raises :class:`~rumor.errors.ConfigError` if the file belongs to another member or is not a
-    snapshot, and ``OSError`` if it cannot be read or written.
+    Raises :class:`~rumor.errors.ConfigError` if the file belongs to another member or release, or
+    is not a snapshot, and ``OSError`` if it cannot be read or written.
     """
 
     def __init__(self, path: Path, *, cluster: str, name: Name) -> None:
@@ -149,6 +150,7 @@ class SnapshotFile:
             data = path.read_bytes()
         except FileNotFoundError:
             data = b""
+        check_header(data, MAGIC, file=path, error=ConfigError)
         try:
             self.state = read(data) if data else Snapshot()
         except ProtocolError as error:

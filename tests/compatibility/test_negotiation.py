@@ -25,7 +25,7 @@ from tests.catalog.rpc.test_connections import Handler
 from tests.catalog.standard import REQUESTS
 from tests.quorum.trio.test_client import App, Servers
 
-ADDITIONS = b"\xff\x00a field of a later release"
+ADDITIONS = b"\xff\x00a field of a later release".ljust(255)
 PATIENCE = 40.0
 
 
@@ -116,7 +116,7 @@ async def test_a_client_works_with_the_next_release_only(nursery, monkeypatch, u
 def upgrade_agent(monkeypatch, name: str, versions: Versions) -> None:
     def encode(frame):
         if isinstance(frame, frames.Hello) and frame.name == name:
-            frame = evolve(frame, versions=versions, name=f"{name}\0a field of a later release")
+            frame = evolve(frame, versions=versions, name=f"{name}\0{ADDITIONS.hex():.254}")
         return frames.encode(frame)
 
     monkeypatch.setattr(rpc_channel, "encode", encode)

@@ -2,32 +2,20 @@
 
 from __future__ import annotations
 
-import gzip
-import shutil
-from pathlib import Path
 from typing import get_args
 
 import pytest
 
 import catalog
 import rumor.snapshot
+from catalog import snapshots
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages
-from tests.compatibility.write_samples import SAMPLES, SECOND_KEY, SHOPS, open_shop, settings_of
-
-
-@pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
-def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """A copy of the samples of one release."""
-    copy = Path(shutil.copytree(SAMPLES / request.param, tmp_path / "samples"))
-    for path in [*copy.rglob("*.gz")]:
-        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
-        path.unlink()
-    return copy
+from tests.compatibility.write_samples import SECOND_KEY, SHOPS, open_shop, settings_of
 
 
 @pytest.mark.parametrize("name", messages.WIRE)
@@ -76,6 +64,15 @@ async def test_agents_continue_from_their_data_directories(release):
             await agent.deregister("web")
             await server.deregister("db")
             assert {"web", "db"}.isdisjoint(await agent.services())
+
+
+@pytest.mark.long
+async def test_a_saved_registry_is_restored(release):
+    """The file is that of `catalog snapshot save`."""
+    async with catalog.open_catalog(catalog.AgentConfig.dev(bind="127.0.0.1:0")) as agent:
+        await agent.wait_leader()
+        await snapshots.restore(agent, (release / "catalog-snapshot").read_bytes())
+        assert ["after", "before", "lock"] == [*await agent.keys("")]
 
 
 def test_an_agent_reads_its_gossip_keys_and_members(release):

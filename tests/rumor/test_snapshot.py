@@ -185,7 +185,7 @@ def test_a_long_file_is_rewritten(tmp_path: Path) -> None:
     assert told(open_file(tmp_path / "ada").state)[4] == 5_999
 
 
-@pytest.mark.parametrize("data", [b"R", b"something else", b"RUMS2\n"])
+@pytest.mark.parametrize("data", [b"R", b"something else"])
 def test_a_file_that_is_not_a_snapshot_is_unchanged(tmp_path: Path, data: bytes) -> None:
     """It may be the user's, named by mistake."""
     path = tmp_path / "ada"

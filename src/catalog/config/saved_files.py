@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 from uuid import UUID
 
 from attrs import frozen
@@ -14,8 +14,13 @@ from cattrs import Converter
 
 from catalog.errors import StartError
 from quorumkit.durable_files import write_durably
+from quorumkit.versions import check_format
 
 T = TypeVar("T")
+
+FORMAT: Final = 2
+"""The version of a JSON file that names none under the key `format`. Other unknown keys are
+ignored, and lost at the next write."""
 
 
 @frozen
@@ -56,6 +61,8 @@ class SavedFile(Generic[T]):
 
     def _parse(self, data: bytes) -> T:
         plain = json.loads(data) if self.name.endswith(".json") else data.decode().strip()
+        if isinstance(plain, dict) and isinstance(found := plain.get("format"), int):
+            check_format(found, FORMAT, file=self, error=StartError)
         return _converter().structure(self.upgrade(plain) if self.upgrade else plain, self.kind)
 
 

@@ -348,7 +348,7 @@ class Decoder:
         if kind is None:
             raise ProtocolError(
                 f"there is no request {method[:40]!r} at this agent, so nothing was done: open "
-                f"the agent with the feature that declares it"
+                f"the agent with the feature that declares it, or upgrade the agent"
             )
         request: Request[Any] = loads(body, kind, validate=True)
         return request

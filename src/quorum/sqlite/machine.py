@@ -25,7 +25,7 @@ import cbor2
 from attrs import frozen
 
 from quorum.core.messages import Entries, Index
-from quorum.errors import ConfigError, MachineTooOld
+from quorum.errors import ConfigError, MachineTooOld, UnsupportedFormat
 from quorum.machine.object_graph import field_names
 from quorum.machine.replicated_object import Replicated
 from quorum.machine.schema_in_force import SchemaInForce
@@ -34,6 +34,7 @@ from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
 from quorum.sqlite.connection import PREFIX, Connection
 from quorum.sqlite.files import Files, tables
+from quorumkit.versions import check_format
 
 S = TypeVar("S")
 R = TypeVar("R")
@@ -41,6 +42,9 @@ R = TypeVar("R")
 SQLITE_VERSION_MIN: Final = (3, 37)
 
 DIGEST_CHUNK_BYTES: Final = 1 << 16
+
+FORMAT: Final = 1
+"""The version of the layout of `quorum_state`. Every later one has it under `_Key.FORMAT`."""
 
 
 class _Key(IntEnum):
@@ -52,6 +56,7 @@ class _Key(IntEnum):
     COMMAND_SCHEMA = 4
     SQL_SCHEMA = 5
     SYNCS = 6
+    FORMAT = 7
 
 
 def bound(state: S, connection: sqlite3.Connection) -> S:
@@ -228,7 +233,7 @@ class DatabaseMachine(StoredSessions):
         writer = self._writer
         writer.run("BEGIN IMMEDIATE")
         writer.run("CREATE TABLE quorum_state (key INTEGER PRIMARY KEY, value, active)")
-        initial = (0, 0, 1, None, _without_layout(self._sql_schema), 0)
+        initial = (0, 0, 1, None, _without_layout(self._sql_schema), 0, FORMAT)
         for key, value in zip(_Key, initial, strict=True):
             self._set(key, value)
         try:
@@ -243,6 +248,7 @@ class DatabaseMachine(StoredSessions):
         """Read everything that is kept in memory, and return the index of the last entry."""
         commands, writer = self._commands, self._writer
         values = dict(writer.run("SELECT key, value FROM quorum_state WHERE key > 0"))
+        check_format(values[_Key.FORMAT], FORMAT, file="the database", error=UnsupportedFormat)
         if values[_Key.SQL_SCHEMA] != _without_layout(self._sql_schema):
             raise MachineTooOld(
                 f"{type(commands.state).__name__}.schema is not the one that the database was "

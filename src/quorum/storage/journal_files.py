@@ -55,6 +55,7 @@ from quorum.storage.snapshot_file import (
     Draft,
     SnapshotFile,
     check_snapshot,
+    check_snapshot_format,
     gathered,
     parse_snapshot_name,
     snapshot_name,
@@ -297,10 +298,12 @@ class JournalFiles:
             recovered = recovery.replay.recovered()
         except ValueError as error:
             raise corrupt(place, 0, str(error), directory=place) from error
-        outline = recovery.replay.outline
-        if outline.mark.index > 0 and snapshot_name(outline.mark) not in names:
-            what = "the snapshot in force is missing"
-            raise corrupt(snapshot_name(outline.mark), 0, what, directory=place)
+        if recovered.mark.index > 0:
+            name = snapshot_name(recovered.mark)
+            if name not in names:
+                raise corrupt(name, 0, "the snapshot in force is missing", directory=place)
+            with closing(disk.open(layout.directory / name)) as source:
+                check_snapshot_format(name, source)
         return recovery, recovered
 
     def _check_founding(self, founded: Members, recovered: Recovered) -> None:

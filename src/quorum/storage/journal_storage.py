@@ -30,6 +30,7 @@ from quorum.errors import (
     DiskFull,
     SnapshotFailed,
     StorageError,
+    UnsupportedFormat,
     WrongDirectory,
 )
 from quorum.log import log_event
@@ -194,7 +195,10 @@ class JournalStorage:
         return self._files.reserve.is_needed
 
     async def load(self) -> Recovered:
-        """See `Storage.load`. Also raises `WrongDirectory`, and StorageError if it is in use."""
+        """See `Storage.load`.
+
+        Also raises `WrongDirectory`, `UnsupportedFormat`, and StorageError if it is in use.
+        """
         recovered, self.report = await self._call(self._files.load)
         self._closed = ""
         return recovered
@@ -328,7 +332,7 @@ class JournalStorage:
         """Run a call; after an error that may have changed something, accept no more calls."""
         try:
             return call()
-        except (AlreadyFounded, CorruptJournal, DiskFull, WrongDirectory):
+        except (AlreadyFounded, CorruptJournal, DiskFull, UnsupportedFormat, WrongDirectory):
             raise  # nothing was changed
         except Exception as error:
             raise self._fail(error) from error

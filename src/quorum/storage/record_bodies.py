@@ -30,7 +30,8 @@ from quorum.core.messages import Members, NodeId, Term
 from quorum.storage.replay import Outline
 
 VERSION = 3
-"""The version of the journal's format."""
+"""The version of the journal's format. In all versions a segment begins with an opening, which has
+the same header and trailer, and the same first two bytes."""
 
 NAME_BYTES_MAX = 255
 
@@ -117,6 +118,11 @@ def unpack_body(data: bytes | memoryview) -> Body:
     except struct.error as error:
         raise ValueError(f"a record is cut short: {error}") from None
     raise ValueError(f"a record of unknown kind {bytes(data[:1])!r}")
+
+
+def format_version(data: bytes | memoryview) -> int:
+    """Return the version that an opening of any release names; ours for any other body."""
+    return data[1] if len(data) >= _OPENING_HEAD.size and data[0] == _OPENING else VERSION
 
 
 def _unpack_opening(data: bytes) -> Opening:

@@ -15,10 +15,11 @@ from attrs import define, field, frozen
 
 from quorum.core.effects import Persist
 from quorum.core.messages import Index, Members, NodeId
-from quorum.errors import CorruptJournal, WrongDirectory
-from quorum.storage.record_bodies import Body, Opening, unpack_body
+from quorum.errors import CorruptJournal, UnsupportedFormat, WrongDirectory
+from quorum.storage.record_bodies import VERSION, Body, Opening, format_version, unpack_body
 from quorum.storage.record_format import ChainEnd, Record, Tail, judge_tail, read_record
 from quorum.storage.replay import Replay
+from quorumkit.versions import check_format
 
 
 @frozen
@@ -75,7 +76,8 @@ def recover(
     """Read a journal from its first existing segment to its last one.
 
     `directory` appears in the text of errors. Raise `WrongDirectory` if the journal belongs to
-    another server, and `CorruptJournal` if it is damaged.
+    another server, `UnsupportedFormat` if to another release, and `CorruptJournal` if it is
+    damaged.
     """
     recovery = Recovery(Replay())
     try:
@@ -136,11 +138,17 @@ def corrupt(
     return error
 
 
+def check_journal_format(name: str, record: Record) -> None:
+    """Raise `UnsupportedFormat` if this record opens a segment of another release's format."""
+    check_format(format_version(record.body), VERSION, file=name, error=UnsupportedFormat)
+
+
 def parse(name: str, record: Record) -> Body:
     """Return the content of a record; raise `CorruptJournal` if it has no valid content."""
     try:
         return unpack_body(record.body)
     except ValueError as error:
+        check_journal_format(name, record)
         raise corrupt(name, record.start, str(error)) from error
 
 

@@ -5,6 +5,9 @@
 
 The data may be larger than memory, so it is written and read in chunks. Its size and checksum are
 known only at the end, so the header is written last. The size of the header is known before.
+
+All that precedes the data has this layout in every version of the format. So its checksum tells the
+file of another release from one whose version is damaged.
 """
 
 from __future__ import annotations
@@ -23,8 +26,10 @@ from attrs import frozen
 
 from quorum.core.codec import MARK_BYTES_MAX, pack_mark, unpack_mark
 from quorum.core.messages import Index, SnapshotMark, Term
+from quorum.errors import UnsupportedFormat
 from quorum.storage import CHUNK_BYTES
 from quorum.storage.disk import Disk, File, Source, finish
+from quorumkit.versions import check_format
 
 SNAPSHOT_SYNC_BYTES = 16 << 20
 """A snapshot is synced after this many bytes, so that the log's syncs never wait for more."""
@@ -70,6 +75,20 @@ class Found:
     """Bytes of data."""
 
 
+def check_snapshot_format(name: str, source: Source) -> None:
+    """Raise `UnsupportedFormat` if the file has an intact header of another release's format."""
+    header = source.read_at(_HEADER.size, 0)
+    if len(header) == _HEADER.size:
+        magic, version, mark_size, _, _ = _HEADER.unpack(header)
+        head = source.read_at(_HEADER.size + min(mark_size, MARK_BYTES_MAX) + _CHECK.size, 0)
+        if magic == _MAGIC and _is_intact(head):
+            check_format(version, _VERSION, file=name, error=UnsupportedFormat)
+
+
+def _is_intact(head: bytes) -> bool:
+    return head.endswith(_CHECK.pack(zlib.crc32(head[: -_CHECK.size])))
+
+
 def check_snapshot(source: Source, mark: SnapshotMark | None = None) -> Found:
     """Read a snapshot's file in chunks; ValueError if it is damaged or has another mark."""
     header = source.read_at(_HEADER.size, 0)
@@ -84,7 +103,7 @@ def check_snapshot(source: Source, mark: SnapshotMark | None = None) -> Found:
     if start + data_size != source.size:
         raise ValueError(f"it has {source.size} bytes, not {start + data_size}")
     head = source.read_at(start, 0)
-    if zlib.crc32(head[: -_CHECK.size]) != _CHECK.unpack(head[-_CHECK.size :])[0]:
+    if not _is_intact(head):
         raise ValueError("the checksum of its header is wrong")
     actual = 0
     for offset in range(start, source.size, CHUNK_BYTES):

@@ -47,7 +47,7 @@ async def test_the_bootstrap_state_survives_a_restart(config):
     ("spoil", "says"),
     [
         (lambda d: (d / "bootstrap.json").write_bytes(b"{"), "is damaged"),
-        (lambda d: (d / "bootstrap.json").write_bytes(b'{"format": 1}'), "another release"),
+        (lambda d: (d / "bootstrap.json").write_bytes(b'{"format": 1}'), "use the earlier release"),
         (lambda d: (d / "bootstrap.json").unlink(), "is missing"),
     ],
     ids=["damaged", "older", "missing"],

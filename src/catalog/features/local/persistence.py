@@ -27,6 +27,7 @@ from catalog import AgentConfig, ProtocolError, StartError, dumps, loads, read_s
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.values import Service
 from quorumkit.durable_files import write_durably
+from quorumkit.versions import check_header
 
 log = logging.getLogger("catalog")
 
@@ -162,8 +163,12 @@ def open_registration_files(config: AgentConfig) -> RegistrationFiles | None:
         "another version may have written it, and nothing was registered: restore the file, or "
         "delete it and register this node's services again"
     )
-    found = read_saved(path, lambda data: _unsealed(data, SavedRegistrations), remedy)
-    saved = found or SavedRegistrations(config.name)
+
+    def parse(data: bytes) -> SavedRegistrations:
+        check_header(data, MAGIC, file=path, error=StartError)
+        return _unsealed(data, SavedRegistrations)
+
+    saved = read_saved(path, parse, remedy) or SavedRegistrations(config.name)
     if saved.node != config.name:
         raise StartError(
             f"{path} belongs to agent {saved.node!r}, not to {config.name!r}: give each "

@@ -1,0 +1,21 @@
+"""The samples of released versions."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.compatibility.write_samples import SAMPLES
+
+
+@pytest.fixture(params=sorted(path.name for path in SAMPLES.iterdir()))
+def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """A copy of the samples of one release."""
+    copy = Path(shutil.copytree(SAMPLES / request.param, tmp_path / "samples"))
+    for path in [*copy.rglob("*.gz")]:
+        path.with_suffix("").write_bytes(gzip.decompress(path.read_bytes()))
+        path.unlink()
+    return copy

@@ -1,0 +1,133 @@
+"""Files of a distant release are refused as such, and stay as they are."""
+
+from __future__ import annotations
+
+import gzip
+import sqlite3
+import zlib
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import catalog
+import quorum
+import rumor
+from catalog import snapshots
+from quorum import backup, inspect, recover, replace
+from quorum.storage.record_format import ChainEnd, pack_record
+from rumor.trio.memory import MemoryNetwork
+from tests.compatibility.write_samples import open_shop, settings_of
+
+LATER = "has format 99, .* not damaged, .* use the later release"
+
+
+def files_in(directory: Path) -> dict[Path, bytes]:
+    found = (path for path in directory.rglob("*") if path.is_file() and path.name != "lock")
+    return {path: path.read_bytes() for path in found}
+
+
+def replace_bytes(path: Path, old: bytes, new: bytes) -> None:
+    path.write_bytes(path.read_bytes().replace(old, new, 1))
+
+
+def add_later_segment(directory: Path) -> None:
+    record, _ = pack_record([bytes((1, 99)), b"another layout"], ChainEnd(), file_size=0)
+    (directory / "journal-0000000002").write_bytes(record + b"other records")
+
+
+def make_snapshot_later(directory: Path, *, checksum: bool = True) -> Path:
+    (path,) = directory.glob("snapshot-*")
+    data = bytearray(path.read_bytes())
+    data[4], end = 99, 24 + int.from_bytes(data[8:12], "little")
+    if checksum:
+        data[end : end + 4] = zlib.crc32(data[:end]).to_bytes(4, "little")
+    path.write_bytes(data)
+    return path
+
+
+@pytest.mark.parametrize("make_later", [add_later_segment, make_snapshot_later])
+async def test_a_server_and_its_tools_refuse_a_later_directory(release, capsys, make_later):
+    """In particular, `replace` does not set it aside as damaged."""
+    directory = release / "quorum"
+    make_later(directory)
+    (directory / "unfinished.new").touch()
+    before = files_in(directory)
+
+    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
+        async with open_shop(release, "quorum"):
+            pass
+    for tool, options in (
+        (inspect, []),
+        (replace, ["--yes"]),
+        (recover, ["--members", "a", "--yes"]),
+    ):
+        assert 1 == tool.main([str(directory), *options])
+        assert "use the later release" in capsys.readouterr().out
+    assert before == files_in(directory)
+
+
+async def test_a_damaged_version_is_not_taken_for_a_later_one(release):
+    """The checksum tells them apart, so that the server can be replaced."""
+    make_snapshot_later(release / "quorum", checksum=False)
+
+    assert 0 == replace.main([str(release / "quorum")])
+
+
+async def test_a_later_backup_is_refused(release):
+    """A backup has the format of a snapshot."""
+    path = make_snapshot_later(release / "quorum")
+    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
+        await backup.restore(path, quorum.MemoryStorage(), quorum.Members(["a"]))
+
+
+async def test_a_later_database_is_refused(release):
+    """Our table in it has a version of its own, because it also travels as a snapshot."""
+    (path,) = release.glob("sqlite/state/*.sqlite")
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute("REPLACE INTO quorum_state VALUES (7, 99, NULL)")
+    before = files_in(path.parent)
+
+    with pytest.raises(quorum.UnsupportedFormat, match=LATER):
+        async with open_shop(release, "sqlite"):
+            pass
+    assert before == files_in(path.parent)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("bootstrap.json", b"{", b'{"format": 99,'),
+        ("keyring.json", b"{", b'{"format": 99,'),
+        ("registrations", b" 1\n", b" 99\n"),
+    ],
+)
+async def test_an_agent_refuses_a_later_file(release, name, old, new):
+    """It does not advise deleting the file."""
+    directory = release / "catalog-s1"
+    replace_bytes(directory / name, old, new)
+    before = files_in(directory)
+
+    with pytest.raises(catalog.StartError, match=LATER):
+        async with catalog.open_catalog(settings_of(release, "s1")):
+            pass
+    assert before == files_in(directory)
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+def test_a_later_snapshot_of_the_registry_is_refused(pack):
+    """It may be compressed."""
+    with pytest.raises(catalog.ProtocolError, match=LATER):
+        snapshots.unpack(pack(b"catalog-snapshot/99\n"))
+
+
+async def test_a_member_refuses_a_later_snapshot(release):
+    """It does not begin the file anew."""
+    path, port = release / "gossip-snapshot", MemoryNetwork().open_port
+    replace_bytes(path, b"RUMS1", b"RUMS99")
+    before = path.read_bytes()
+
+    with pytest.raises(rumor.ConfigError, match=LATER):
+        async with rumor.open_agent("a", cluster="blue", open_port=port, snapshot=path):
+            pass
+    assert before == path.read_bytes()
