@@ -188,8 +188,8 @@ async def test_a_snapshot_gets_time_for_its_size_and_for_its_machine(autojump_cl
                 trio.from_thread.run_sync(autojump_clock.jump, 1)
                 trio.from_thread.run(trio.testing.wait_all_tasks_blocked)
 
-    parts = {"storage": Slow(members=Members(["ann"])), "links": MemoryNetwork().link("ann")}
-    async with quorum.open_server("ann", Large(), **parts) as server:
+    storage, links = Slow(members=Members(["ann"])), MemoryNetwork().link("ann")
+    async with quorum.open_server("ann", Large(), storage=storage, links=links) as server:
         await server.wait_leader()
         await server.propose(b"")
         assert server.applied_index == await server.take_snapshot()
