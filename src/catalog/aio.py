@@ -24,6 +24,7 @@ from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.services.values import Change, View
 from catalog.rpc.request import Request
 from catalog.store.changes import RowChange
+from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query
 from catalog.watch.subscriptions import BaseSubscription
@@ -103,7 +104,7 @@ class Registry(Facade[AsyncioCallers, R]):
         writes = not isinstance(request, Query)
         return await self.callers.run(lambda: self.inner.ask(request), writes=writes)
 
-    async def do(self, command: Any) -> Any:
+    async def do(self, command: Command[T]) -> T:
         """See `catalog.Registry.do`."""
         return await self.callers.run(lambda: self.inner.do(command))
 

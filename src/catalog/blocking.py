@@ -29,6 +29,7 @@ from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.services.values import Change, View
 from catalog.rpc.request import Request
 from catalog.store.changes import RowChange
+from catalog.store.command import Command
 from catalog.store.content import BaseTable
 from catalog.store.query import Query
 from catalog.watch.subscriptions import BaseSubscription
@@ -118,7 +119,7 @@ class Registry(Facade[ThreadCallers, R]):
         writes = not isinstance(request, Query)
         return self.callers.run(lambda: self.inner.ask(request), writes=writes)
 
-    def do(self, command: Any) -> Any:
+    def do(self, command: Command[T]) -> T:
         """See `catalog.Registry.do`."""
         return self.callers.run(lambda: self.inner.do(command))
 

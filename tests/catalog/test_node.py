@@ -240,6 +240,12 @@ async def test_access_control_without_a_guard_is_refused():
             pass
 
 
+@pytest.mark.parametrize("module", [aio, blocking])
+def test_type_checkers_know_the_result_of_a_command_outside_trio(module):
+    """It is the type in the brackets of its class."""
+    assert {"command": "Command[T]", "return": "T"} == module.Registry.do.__annotations__
+
+
 def test_threads_and_asyncio_have_the_same_methods():
     """A thread runs the node, and asyncio connects to it."""
 

@@ -12,7 +12,7 @@ from typing import Protocol
 
 from quorum.core.effects import Persist, Trim
 from quorum.core.events import Recovered
-from quorum.core.messages import ServerId, SnapshotMark
+from quorum.core.messages import Members, ServerId, SnapshotMark
 from quorum.machine.state_machine import SnapshotData
 
 __all__ = [
@@ -36,6 +36,13 @@ received one. Either may become current soon."""
 def new_server_id(random: Random | None = None) -> ServerId:
     """Draw the ID of a new storage; by default from the operating system's randomness."""
     return f"{(random or SystemRandom()).getrandbits(64):016x}"
+
+
+def first_mark(members: Members | None) -> SnapshotMark:
+    """Return the beginning of a new log, with the members that bootstrap the cluster, if any."""
+    if not isinstance(members, Members | None):
+        raise TypeError(f"members must be `Members(voters=...)` or None, not {members!r}")
+    return SnapshotMark(members=members or Members())
 
 
 class StoredSnapshot(Protocol):

@@ -35,7 +35,7 @@ from quorum.errors import (
 )
 from quorum.log import log_event
 from quorum.machine.state_machine import SnapshotData
-from quorum.storage import new_server_id
+from quorum.storage import first_mark, new_server_id
 from quorum.storage.disk import Disk, RealDisk
 from quorum.storage.journal_files import (
     FILL_BYTES,
@@ -163,6 +163,7 @@ class JournalStorage:
             ConfigError: the members do not include this server.
 
         """
+        mark = first_mark(members)
         if members is not None and members.everyone and node not in members.everyone:
             raise ConfigError(
                 f"the cluster is to be founded with {', '.join(members.everyone)}, without this "
@@ -170,7 +171,6 @@ class JournalStorage:
                 f"on a server that is to be added later"
             )
         layout = Layout(Path(directory), node, cluster, sync, segment_bytes, fill_bytes)
-        mark = SnapshotMark(members=members or Members())
         outline = Outline(mark=mark, server_id=new_server_id(random))
         self.report: Report | None = None
         self.node, self.cluster = node, cluster

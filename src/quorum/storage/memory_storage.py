@@ -19,7 +19,7 @@ from quorum.core.messages import Index, Members, SnapshotMark, Term
 from quorum.core.values import define, frozen
 from quorum.errors import StorageError
 from quorum.machine.state_machine import SnapshotData
-from quorum.storage import SPARE_SNAPSHOTS_MAX, new_server_id
+from quorum.storage import SPARE_SNAPSHOTS_MAX, first_mark, new_server_id
 from quorum.storage.replay import Outline, Replay
 
 
@@ -77,8 +77,7 @@ class MemoryStorage:
         will be added to a running cluster. `random` draws the server ID; by default the operating
         system does.
         """
-        mark = SnapshotMark(members=members if members is not None else Members())
-        self._replay = Replay(Outline(mark=mark, server_id=new_server_id(random)))
+        self._replay = Replay(Outline(mark=first_mark(members), server_id=new_server_id(random)))
         self._snapshots: dict[tuple[Index, Term], bytes] = {}
 
     async def load(self) -> Recovered:
