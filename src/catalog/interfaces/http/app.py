@@ -219,9 +219,9 @@ def build_app(site: Site) -> ASGIApp:
 
 def pattern_of(route: str) -> str:
     """Return the regular expression for a route; it has one group, for the part in braces."""
-    return PART.sub(lambda part: "(.*)" if part[2] else "([^/]+)", route) + "()" * (
-        "{" not in route
-    )
+    if "{" not in route:
+        return f"{route}()"
+    return PART.sub(lambda part: "(.*)" if part[2] else "([^/]+)", route)
 
 
 class App:

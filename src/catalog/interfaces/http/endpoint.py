@@ -1,4 +1,4 @@
-"""What a handler gets: a `Call`, with the request and the agent. It returns a response."""
+"""A handler takes a `Call`, which has the request and the agent, and returns a response."""
 
 from __future__ import annotations
 
