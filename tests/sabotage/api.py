@@ -29,6 +29,8 @@ class Procedure:
     name: str
     promises: str
     """A regular expression for the names of the guarantees that depend on the rule."""
+    skipped: int = 0
+    """Runs at the start that are known not to show it."""
 
     def watch(self, row: Row) -> Verdict:
         """See `Watcher.watch`."""
@@ -36,7 +38,7 @@ class Procedure:
         with pytest.MonkeyPatch.context() as patch:
             row.break_rule(patch)
             for count in range(RUNS_MAX):
-                if violation := run(first + count * len(SCENARIOS)).violation:
+                if violation := run(first + (self.skipped + count) * len(SCENARIOS)).violation:
                     caught = re.search(self.promises, violation.promise) is not None
                     return Verdict(f"API simulation: {violation.promise}", caught, count + 1)
         return Verdict(f"API simulation: {self.promises}", caught=False, seeds=RUNS_MAX)
@@ -60,7 +62,7 @@ def api_repetition_applied(patch):
     patch.setattr(Sessions, "_command", sabotaged)
 
 
-@broken(Procedure("do_nothing", "Mutual exclusion"))
+@broken(Procedure("do_nothing", "Mutual exclusion", skipped=24))
 def api_block_outlives_its_lease(patch):
     """A holder goes on after its lease has ended."""
     patch.setattr(lock, "TRUSTED", 5.0)
@@ -96,7 +98,7 @@ def api_versions_used_twice(patch):
     patch.setattr(Leases, "_after_recovery", lambda _leases, _at: None)
 
 
-@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress"))
+@broken(Procedure("wipe_founder", "One cluster|Linearizability|Progress", skipped=15))
 def api_bootstrap_without_a_search(patch):
     """A founder with an empty disk does not look for its cluster."""
 

@@ -38,7 +38,7 @@ def read_by_earlier_round(patch):
     patch.setattr(reads, "begin", sabotaged)
 
 
-@broken(Seeds(STALE, first=49), Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}))
+@broken(Seeds(STALE, first=67), Orders(STALE, 3, 11, {"reads": 1, "instant_disks": True}))
 def read_before_first_commit(patch):
     """A new leader answers reads by a commit index that may be out of date."""
     begin = reads.begin

@@ -288,7 +288,7 @@ def segments(journal: dict[str, bytes]) -> list[str]:
 def test_every_flipped_bit_is_noticed(journal: dict[str, bytes]) -> None:
     """A flipped bit in any record, the last one included, is refused and changes nothing."""
     assert len(segments(journal)) >= 2
-    for name in segments(journal):
+    for name in reversed(segments(journal)):
         written = len(journal[name].rstrip(b"\0"))
         for bit in range(8 * written):
             damaged = bytearray(journal[name])
