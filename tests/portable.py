@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, nullcontext, suppress
 from importlib import import_module
 
 import dns.message
@@ -35,8 +35,9 @@ import rumor.testing
 from benchmarks.cluster import free_ports
 from catalog import AgentConfig, Status
 from catalog.features.local import probes
-from quorum import Config, JournalStorage, Members, TcpLinks, open_replica
+from quorum import Config, JournalStorage, Members, SnapshotFailed, TcpLinks, open_replica
 from quorum.batteries import Counter
+from quorum.core.messages import SnapshotMark
 from quorumkit.system import IS_WINDOWS
 from rumor.trio.ports import open_sockets
 from tests.simulation.test_rumor_simulate import Presence, everybody_is_seen
@@ -171,6 +172,19 @@ async def test_a_late_server_gets_a_snapshot_over_tcp_and_all_restart(tmp_path):
         async with server("bob"), server("cem") as cem:
             assert 62 == await cem.do(Counter.add, 1)
     assert 1 <= len(list((tmp_path / "ann").glob("snapshot-*"))) <= 2
+
+
+async def test_a_snapshot_is_saved_again_while_it_is_read(tmp_path):
+    """Windows cannot replace an open file. The reader and the journal go on in any case."""
+    storage, mark = JournalStorage(tmp_path, node="ann", cluster="shop"), SnapshotMark(1, 1)
+    await storage.load()
+    await storage.save_snapshot(mark, b"first")
+    with closing(await storage.open_snapshot(mark)) as snapshot:
+        with pytest.raises(SnapshotFailed) if IS_WINDOWS else nullcontext():
+            await storage.save_snapshot(mark, b"again")
+        assert b"first" == await snapshot.read(0, 9)
+    await storage.save_snapshot(SnapshotMark(2, 1), b"later")
+    await storage.close()
 
 
 def test_a_killed_server_keeps_its_state_for_threads_and_asyncio(start, tmp_path):
