@@ -248,7 +248,9 @@ class DatabaseMachine(StoredSessions):
         """Read everything that is kept in memory, and return the index of the last entry."""
         commands, writer = self._commands, self._writer
         values = dict(writer.run("SELECT key, value FROM quorum_state WHERE key > 0"))
-        check_format(values[_Key.FORMAT], FORMAT, file="the database", error=UnsupportedFormat)
+        check_format(
+            values.get(_Key.FORMAT, 0), FORMAT, file="the database", error=UnsupportedFormat
+        )
         if values[_Key.SQL_SCHEMA] != _without_layout(self._sql_schema):
             raise MachineTooOld(
                 f"{type(commands.state).__name__}.schema is not the one that the database was "
