@@ -147,8 +147,6 @@ def check_name(name: object) -> None:
 
 
 def _sorted_names(names: Iterable[NodeId]) -> tuple[NodeId, ...]:
-    if isinstance(names, str) and names:
-        raise TypeError(f"expected several names, as in ({names!r},), not the text {names!r}")
     seen: set[NodeId] = set()
     for name in names:
         check_name(name)

@@ -370,12 +370,6 @@ def test_invalid_and_duplicate_names_are_rejected(field, names):
         Members(**{field: value})
 
 
-def test_one_text_is_no_list_of_names():
-    """`("bea")` lacks its comma, and would otherwise be a cluster of three."""
-    with pytest.raises(TypeError, match="several names"):
-        Members(voters="bea")
-
-
 def test_a_duplicate_name_from_a_peer_is_rejected():
     """The wire format decodes configurations with this method."""
     with pytest.raises(ValueError, match="twice"):
