@@ -24,6 +24,8 @@ async def test_a_damaged_server_is_replaced_and_nothing_is_lost(real_cluster, tm
         await cluster.start()
         leader = await cluster.leader()
         if leader.id == "ann":
+            while not cluster.servers["bob"].statistics().vote_counts:  # noqa: ASYNC110 - no event
+                await trio.sleep(0.01)
             await leader.transfer_leadership("bob")
         leader = await cluster.leader(among=("bob", "cem"))
         await leader.propose_many([b"%d" % number for number in range(20)])

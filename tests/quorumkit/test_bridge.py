@@ -302,6 +302,7 @@ def test_a_cancelled_open_or_close_leaves_nothing_running(is_open):
         if is_open:
             await opening.open()
         call = asyncio.create_task(opening.close() if is_open else opening.open())
+        await asyncio.sleep(0)  # the call has begun
         await asyncio.to_thread(has_entered.wait, PATIENCE)
         call.cancel()
         await asyncio.wait([call])

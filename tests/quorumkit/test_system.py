@@ -7,6 +7,7 @@ import asyncio
 import errno
 import io
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -47,6 +48,7 @@ for package in ("quorum", "rumor", "catalog"):
             import_module(module.name)
 
 from catalog import AgentConfig, Service, blocking
+import signal
 with tempfile.TemporaryDirectory() as data:
     config = AgentConfig("a", server=True, bootstrap_expect=1, bind="127.0.0.1:0", data_dir=data)
     with blocking.open_catalog(config) as agent, blocking.connect(agent.address) as client:
@@ -142,9 +144,13 @@ def test_ctrl_c_ends_the_wait_for_a_lock_on_windows(monkeypatch):
 
     rescue = threading.Timer(30, give_up)
     rescue.start()
-    with pytest.raises(KeyboardInterrupt):
-        wait()
-    rescue.cancel()
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's `&` ignores it
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            wait()
+    finally:
+        signal.signal(signal.SIGINT, inherited)
+        rescue.cancel()
     assert not too_late.is_set()
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 from contextlib import asynccontextmanager, suppress
+from contextvars import Context
 from itertools import count, pairwise
 from typing import Any
-from warnings import catch_warnings, resetwarnings, simplefilter
+from warnings import simplefilter
 
 import pytest
 import trio
@@ -445,15 +446,15 @@ async def test_different_interpreters_are_logged_once(autojump_clock, monkeypatc
     assert all("time zone 1" in line and "Python" not in line for line in lines)
 
 
-def test_warnings_that_a_call_has_made_errors_are_among_the_settings():
+def test_warnings_that_a_call_has_made_errors_are_among_the_settings(monkeypatch):
     """They make a command raise on one server only, just as `-W error` does."""
-    with catch_warnings():
-        resetwarnings()
-        before = describe_environment()
-        simplefilter("ignore", UserWarning)
-        assert before == describe_environment()
-        simplefilter("error", DeprecationWarning)
-        assert "warnings as errors DeprecationWarning" in describe_environment()
+    monkeypatch.setattr("warnings.filters", [])
+    outside = Context()  # without the GIL, pytest's context has filters of its own
+    before = describe_environment()
+    outside.run(simplefilter, "ignore", UserWarning)
+    assert before == describe_environment()
+    outside.run(simplefilter, "error", DeprecationWarning)
+    assert "warnings as errors DeprecationWarning" in describe_environment()
 
 
 @pytest.mark.parametrize("wrap", [lambda machine: machine, Sessions])
