@@ -33,6 +33,8 @@ from catalog.errors import StartError
 from quorumkit.system import lock_file
 
 RECORD = "bootstrap.json"
+JOURNAL_FILES = "journal-*[0-9]"
+"""Matches the files of Raft's journal, except a temporary one that a crash has left."""
 REMEDY = "nothing was touched: restore it, or start with an empty directory under a new name"
 
 
@@ -56,11 +58,14 @@ class DataDirectory:
         members = quorum.Members(voters=[voter.name for voter in state.voters])
         if self.directory is None:
             return quorum.MemoryStorage(members=members)
+        directory = self.directory / "raft"
+        # A journal has its members, and warns if it is given those of an earlier time.
+        has_journal = any(directory.glob(JOURNAL_FILES))
         return quorum.JournalStorage(
-            self.directory / "raft",
+            directory,
             node=state.me.name,
             cluster=state.cluster_id,
-            members=members,
+            members=None if has_journal else members,
         )
 
 

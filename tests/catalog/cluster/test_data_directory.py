@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
+from catalog import Service
 from catalog.cluster.data_directory import open_data_directory
 from catalog.cluster.operator import Admission
 from catalog.config.agent import AgentConfig
 from catalog.errors import StartError
-from quorum import MemoryStorage
+from quorum import Members, MemoryStorage
 from quorum.storage.journal_storage import JournalStorage
 
 
@@ -41,6 +42,37 @@ async def test_the_bootstrap_state_survives_a_restart(config):
         assert state == home.state
     async with open_data_directory(evolve(config, data_dir=None)) as home:
         assert isinstance(home.open_storage(), MemoryStorage)
+
+
+async def test_a_first_start_that_crashed_still_gets_the_founders(config):
+    """A temporary file is not a journal."""
+    async with open_data_directory(config) as home:
+        await home.remember(evolve(home.state, voters=[home.state.me], agreed=True))
+        (config.data_dir / "raft").mkdir()
+        (config.data_dir / "raft" / "journal-0000000001.new").touch()
+        storage = home.open_storage()
+        recovered = await storage.load()
+        await storage.close()
+
+    assert Members(voters=["a"]) == recovered.mark.members
+
+
+async def test_a_founder_restarts_without_a_warning_about_new_members(agents, eventually, caplog):
+    """Raft's warning `members_ignored` has advice that does not apply to a registry."""
+    first = await agents.start_server("s1", bootstrap_expect=1)
+    await agents.start_server("s2", join=[first.address])
+
+    async def has_raft(agent, member):
+        server = agent.node.server
+        return server is not None and member in server.raft.statistics().members.everyone
+
+    await eventually(lambda: has_raft(first, "s2"))
+    await first.register(Service("web"))  # so the change is on the disk
+    await agents.crash("s1")
+    again = await agents.start_server("s1", bind=first.address)
+    await eventually(lambda: has_raft(again, "s2"))
+
+    assert "ignores the bootstrap members" not in caplog.text
 
 
 @pytest.mark.parametrize(

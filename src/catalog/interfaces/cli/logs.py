@@ -36,8 +36,6 @@ def start_logging(level: str, *, as_json: bool) -> None:
     """Send all records of at least this level to standard error."""
     handler = logging.StreamHandler()
     handler.setFormatter(JsonLines() if as_json else logging.Formatter(TEXT, TIME))
-    # The agent always passes the founders to Raft; advice about them is for programs that embed it.
-    handler.addFilter(lambda record: getattr(record, "event", "") != "members_ignored")
     logging.basicConfig(level=level.upper(), handlers=[handler])
     for name in NOISY:
         logging.getLogger(name).setLevel(logging.WARNING)
