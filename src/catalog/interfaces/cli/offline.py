@@ -126,10 +126,15 @@ def keygen() -> None:
 
 
 def validate(file: Path, /) -> None:
-    """Check a configuration file and its certificate."""
+    """Check a configuration file, its certificate, and that the extras it needs are installed."""
     from catalog.interfaces.cli.config_file import load_settings  # noqa: PLC0415 - slow import
 
     settings = load_settings(file)
+    if extras := settings.missing_extras():
+        raise Failure(
+            f"{file} needs extras that are not installed: "
+            f"pip install 'quorumkit[{','.join(extras)}]'"
+        )
     config = settings.config
     files = [one for one in (config.tls_ca, config.tls_cert, config.tls_key) if one is not None]
     absent = [str(one) for one in files if not one.exists()]
