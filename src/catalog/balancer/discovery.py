@@ -20,12 +20,17 @@ from catalog.balancer.pool import BalancerConfig, Endpoint, NoInstance
 from catalog.cluster.requests import Info
 from catalog.features.coordinates.table import Coordinates
 from catalog.wan.requests import Datacenters
+from quorumkit.nursery import background_tasks
 from quorumkit.wakeup import Wakeup
 
 SERVICES_MAX: Final = 1024
 """The services that one `Balancers` follows."""
 MAP_SECONDS: Final = 30.0
 """The time between two reads of the data centres, and of the distances to other nodes."""
+OUTAGE_SECONDS: Final = 15.0
+"""Instances that were last known to be current longer ago than this count as out of date."""
+OUTAGE_POLL_SECONDS: Final = 2.0
+"""The time between two looks at the age of the instances."""
 DOMAIN: Final = ".service.consul"
 
 Follow: TypeAlias = Callable[[catalog.Catalog, Balancer], Awaitable[None]]
@@ -183,12 +188,27 @@ class _ServiceFollower:
 
     async def subscribe(self, datacenter: str) -> None:
         client = self.client.at(datacenter) if datacenter else self.client
-        async with client.subscribe(self.balancer.service) as subscription:
+        async with (
+            client.subscribe(self.balancer.service) as subscription,
+            background_tasks() as nursery,
+        ):
+            if not datacenter:
+                nursery.start_soon(self.report_outages, subscription)
             async for _ in subscription:
                 if (instances := subscription.view.instances) is not self.instances[datacenter]:
                     self.instances[datacenter] = instances
                     self.publish()
                 self.answered.set()
+
+    async def report_outages(self, subscription: catalog.Subscription) -> None:
+        """Keep `Balancer.outage` true. A subscription waits for the registry without an error."""
+        await self.answered.wait()
+        while True:
+            await trio.sleep(OUTAGE_POLL_SECONDS)
+            if subscription.age > OUTAGE_SECONDS:
+                _report(self.balancer, "the agent or a majority of the servers does not answer")
+            else:
+                self.balancer.outage = ""
 
     async def read_datacenters(self, nursery: trio.Nursery) -> None:
         if not self.balancer.config.other_datacenters:

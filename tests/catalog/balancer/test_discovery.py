@@ -10,9 +10,12 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog import AgentConfig, ConfigError, Service, Trust, TtlCheck, blocking
+from catalog import STANDARD, AgentConfig, ConfigError, Service, Trust, TtlCheck, blocking
+from catalog.api import ScopedCatalog
 from catalog.balancer import Balancer, BalancerConfig, Balancers, Endpoint, NoInstance
 from catalog.balancer.connection import AgentAccess
+from catalog.balancer.discovery import follow_service
+from catalog.testing import open_cluster
 from catalog.wan.requests import Datacenters
 from tests.catalog.balancer.conftest import PATIENCE, wait_until
 
@@ -41,6 +44,27 @@ def test_an_error_tells_an_outage_from_a_service_without_instances(unused_addres
         wait_until(lambda: "cannot be read" in balancers["web"].outage)
         with pytest.raises(NoInstance, match="nothing was sent: the registry cannot be read"):
             port_of(balancers["web"])
+
+
+async def test_a_balancer_knows_of_an_outage_that_begins_later(autojump_clock):
+    """It keeps its instances without a majority, and its errors say that they may be old."""
+    web = Balancer("web")
+    async with open_cluster(*STANDARD, servers=2, clients=0) as cluster:
+        node = cluster.nodes["s1"]
+        agent = ScopedCatalog(node)
+        await agent.register(Service("web", port=81))
+        node.nursery.start_soon(follow_service, agent, web)
+        await trio.sleep(3)
+        assert not web.outage
+
+        await cluster.crash("s2")
+        await trio.sleep(20)
+        assert "cannot be read" in web.outage
+        assert 81 == port_of(web)
+
+        await cluster.start("s2")
+        await trio.sleep(12)
+        assert not web.outage
 
 
 def test_the_registry_says_why_an_instance_is_not_used(agent):
