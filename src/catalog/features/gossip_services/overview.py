@@ -91,11 +91,14 @@ class MergedOverview:
 
 
 def _sum(one: ServiceSummary, other: ServiceSummary) -> ServiceSummary:
+    cause = one.cause or other.cause
+    if one.cause and other.cause:
+        cause += f"; {other.warning + other.critical} more with gossip replication"
     return ServiceSummary(
         one.name,
         one.passing + other.passing,
         one.warning + other.warning,
         one.critical + other.critical,
         tuple(sorted({*one.tags, *other.tags})),
-        one.cause or other.cause,
+        cause,
     )

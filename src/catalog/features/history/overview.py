@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 EVENTS_SHOWN: Final = 8
 TAGS_SHOWN: Final = 8
+FAILING_SHOWN: Final = 3
 PROBLEMS_MAX: Final = 100
 FLAPPING_FAILURES: Final = 3
 FLAPPING_MINUTES: Final = 5
@@ -208,17 +209,28 @@ def member_problems(name: str, health: MemberHealth | None) -> list[Problem]:
 def summarize(name: str, instances: Sequence[Instance]) -> ServiceSummary:
     """Return the summary of a service that has at least one instance."""
     counts = Counter(one.status for one in instances)
-    status = worst(counts)
-    example = next(one for one in instances if one.status is status)
-    cause = why_failing(example)
     return ServiceSummary(
         name,
         counts[Status.PASSING],
         counts[Status.WARNING],
         counts[Status.CRITICAL],
         tuple(sorted({tag for one in instances for tag in one.service.tags}))[:TAGS_SHOWN],
-        cause and f"{example.service.id} on {example.node.name}: {cause}",
+        _describe_failing([one for one in instances if one.status is not Status.PASSING]),
     )
+
+
+def _describe_failing(failing: Sequence[Instance]) -> str:
+    """Return why the worst of these instances fails, name the next ones, and count the rest."""
+    if not failing:
+        return ""
+    shown = sorted(failing, key=lambda one: -SEVERITY[one.status])[:FAILING_SHOWN]
+    first, *others = (f"{one.service.id} on {one.node.name}" for one in shown)
+    text = f"{first}: {why_failing(shown[0])}"
+    if others:
+        text += f"; also failing: {', '.join(others)}"
+    if rest := len(failing) - len(shown):
+        text += f" and {rest} more"
+    return text
 
 
 def _service_problem(one: ServiceSummary) -> Problem:

@@ -119,7 +119,7 @@ class ServiceSummary:
     tags: tuple[str, ...]
     """The first few, in alphabetical order."""
     cause: str
-    """The reason why its worst instance fails; empty if none does."""
+    """The reason why its worst instance fails, and which others fail; empty if none does."""
 
 
 @frozen

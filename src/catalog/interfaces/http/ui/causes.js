@@ -8,7 +8,7 @@ export function faults({ problems, services }) {
   function subject({ node, peer, service, cause }) {
     if (peer) return `link ${[node, peer].sort()}`;
     if (!service) return `node ${node}`;
-    // The cause describes one instance; further ones may fail for other reasons.
+    // The cause explains one instance; further ones may fail for other reasons.
     const summary = services.find((one) => one.name === service);
     const failed = summary?.critical + summary?.warning === 1 && cause.match(/: (node .+) failed$/);
     return failed ? failed[1] : `service ${service}`;

@@ -36,7 +36,9 @@ function Majority({ overview: { servers, leader } }) {
 }
 
 function Figures({ overview: { nodes, services, problems, leader, term, failure_tolerance } }) {
-  const sum = (status) => services.reduce((total, one) => total + one[status], 0);
+  // The built-in service lists the servers, which have figures of their own.
+  const registered = services.filter((one) => one.name !== "consul");
+  const sum = (status) => registered.reduce((total, one) => total + one[status], 0);
   const share = (part, all) =>
     html`<span class=${part < all ? "warning" : ""}
       >${part.toLocaleString()} of ${all.toLocaleString()}</span
@@ -52,8 +54,8 @@ function Figures({ overview: { nodes, services, problems, leader, term, failure_
       nodes.length,
     ),
     "Services without problems": share(
-      services.filter((one) => !one.cause && !troubled.has(one.name)).length,
-      services.length,
+      registered.filter((one) => !one.cause && !troubled.has(one.name)).length,
+      registered.length,
     ),
     "Instances passing now": share(sum("passing"), sum("passing") + sum("warning") + sum("critical")),
   };
