@@ -63,7 +63,7 @@ class Registry(ABC):
         """Return the registry of another data centre, with the same methods.
 
         They raise `NoPath` if no server there is known or can be reached, and `ValueError` if they
-        concern the node itself.
+        concern the node itself. A subscription logs a warning instead, and waits for a server.
         """
         return Scoped(self, datacenter=datacenter)
 

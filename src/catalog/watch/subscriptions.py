@@ -23,7 +23,14 @@ from typing import Any, Generic, Self, TypeVar
 
 import trio
 
-from catalog.errors import CatalogError, OutOfStep, PermissionDenied, ProtocolError, ServersNeeded
+from catalog.errors import (
+    CatalogError,
+    NoPath,
+    OutOfStep,
+    PermissionDenied,
+    ProtocolError,
+    ServersNeeded,
+)
 from catalog.limits import INTERVAL_SECONDS_MIN
 from catalog.store.changes import RowChange
 from catalog.store.content import BaseTable
@@ -90,6 +97,7 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
         self._requesting = trio.Lock()
         """Held by the reader that sends a request; a transport takes only one at a time."""
         self._last_answer = -inf
+        self._has_warned = False
         self._random = random
         self._pauses = pauses(*RETRY_SECONDS, random)
 
@@ -171,6 +179,9 @@ class BaseSubscription(ABC, Generic[Row, V, C]):
             self._contact = self._last_contact()  # the transport forgets it when it reconnects
             if self.connected:
                 log.info("%s: contact lost: %s", self, error)
+            elif isinstance(error, NoPath) and not self.known and not self._has_warned:
+                self._has_warned = True  # the name of the data centre may be misspelt
+                log.warning("the %s waits for its data centre: %s", self, error)
             if isinstance(error, PermissionDenied | ServersNeeded | ValueError):
                 self._refusal = error
                 self._wakeup.set()

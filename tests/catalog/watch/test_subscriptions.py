@@ -10,7 +10,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from catalog import RowChange, Subscription
-from catalog.errors import NoServers
+from catalog.errors import NoPath, NoServers
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyChange, KeyValue
@@ -134,6 +134,18 @@ async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojum
     assert added(4) == await anext(web)
     assert web.connected
     assert {None, 3} == set(script.asked[:-1])
+
+
+async def test_waiting_for_an_unknown_data_centre_is_logged_once(
+    script, web, caplog, autojump_clock
+):
+    """It may join later, so the subscription goes on."""
+    for _ in range(3):
+        script.say(NoPath("no server of 'typo' is known"))
+    script.say(View(3, "web", ()))
+
+    assert View(3, "web", ()) == await anext(web)
+    assert 1 == caplog.text.count("waits for its data centre: no server of 'typo' is known")
 
 
 async def test_a_server_that_is_behind_cannot_make_the_copy_look_fresh(script, web, autojump_clock):
