@@ -360,6 +360,40 @@ async def test_a_task_that_is_cancelled_while_it_enters_leaves_nothing(callers):
         assert ["entering", "leaving", "left"] == steps
 
 
+@pytest.mark.parametrize("cause", ["the manager fails", "the block raises"])
+def test_an_error_at_the_exit_does_not_swallow_a_cancellation(cause):
+    """A loop that tries again after `SessionLost` would otherwise never end."""
+    is_leaving, may_leave = threading.Event(), trio.Event()
+
+    @asynccontextmanager
+    async def lost():
+        try:
+            with trio.move_on_after(0.05 if cause == "the manager fails" else PATIENCE):
+                yield
+        finally:
+            is_leaving.set()
+            await may_leave.wait()
+        raise OSError("the lock is lost")
+
+    async def hold(callers):
+        async with callers.enter(lost()):
+            if cause == "the block raises":
+                raise OSError("the work has failed")
+            await asyncio.Event().wait()
+
+    @by_asyncio
+    async def main(callers):
+        task = asyncio.create_task(hold(callers))
+        await asyncio.to_thread(is_leaving.wait, PATIENCE)
+        await asyncio.sleep(0.02)  # the task waits for the exit
+        task.cancel()
+        callers.portal.call_soon(may_leave.set)
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    main()
+
+
 class Numbers:
     """Yields 0 to 2 slowly, and consumes each number even if the caller has given up."""
 

@@ -64,9 +64,15 @@ class AsyncioCallers(Callers["asyncio.Future[Any]"]):
         return result
 
     async def run_to_end(self, function: Callable[[], Awaitable[T]]) -> T:
-        """Run an async function as a trio task that goes on when this task is cancelled."""
+        """Run an async function as a trio task, and let a cancellation of this task wait for it.
+
+        The cancellation is then raised in place of the function's result or error.
+        """
         result = self._start(self._as_task(function, trio.CancelScope(), writes=True))
-        await _outlast(result)
+        try:
+            await asyncio.wait([result])
+        finally:
+            await _outlast(result)
         return self._unwrap(result.result())
 
     def _deliver(self) -> None:

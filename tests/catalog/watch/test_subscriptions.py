@@ -136,9 +136,7 @@ async def test_without_contact_the_copy_stays_and_grows_old(script, web, autojum
     assert {None, 3} == set(script.asked[:-1])
 
 
-async def test_an_unknown_data_centre_is_logged_once(
-    script, web, caplog, autojump_clock
-):
+async def test_an_unknown_data_centre_is_logged_once(script, web, caplog, autojump_clock):
     """It may join later, so the subscription goes on."""
     for _ in range(3):
         script.say(NoPath("no server of 'typo' is known"))
