@@ -6,6 +6,7 @@ import ast
 import re
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -66,8 +67,15 @@ def test_each_code_block_is_run_or_marked_as_a_fragment():
 
 @pytest.mark.lint
 def test_the_site_is_built_without_a_warning(tmp_path):
-    """This needs the dependency group `docs`."""
+    """Its reference has each public name. This needs the dependency group `docs`."""
     line = [sys.executable, "-m", "sphinx", "-n", "-W", "-q", str(DOCS), str(tmp_path)]
     done = subprocess.run(line, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stderr
+    built, page = (tmp_path / "reference.html").read_text(), (DOCS / "reference.md").read_text()
+    assert [] == [
+        name
+        for package in ("quorum", "rumor", "catalog")
+        for name in import_module(package).__all__
+        if f'{package}.{name}"' not in built and f"`{name}`" not in page
+    ]
