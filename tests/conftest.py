@@ -14,6 +14,7 @@ import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from importlib.util import find_spec
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -80,6 +81,15 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 def repeatable_task_order() -> Iterator[None]:
     """Seed trio's random order of tasks, so that a test in virtual time always takes one path."""
     with seeded(0):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def no_warnings_about_slow_machines() -> Iterator[None]:
+    """Keep a busy computer from adding these warnings to the logs that tests look at."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("quorum.trio.applier.SLOW_SECONDS", inf)
+        patch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", inf)
         yield
 
 

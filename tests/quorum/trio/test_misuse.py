@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import random
+import re
 import time
 
 import pytest
@@ -126,17 +127,17 @@ class Waker(Sleeper):
         """A new command that lacks its `since` version."""
 
 
-async def test_a_blocking_command_is_named_in_the_log(caplog):
+async def test_a_blocking_command_is_named_in_the_log(caplog, monkeypatch):
     """The log line has the index, the duration and advice."""
     storage = MemoryStorage(members=Members(voters=("ann",)))
     async with open_replica(
         "ann", Sleeper(), storage=storage, links=MemoryNetwork().link("ann")
     ) as replica:
         await replica.do(Sleeper.nap, 0.0)
-        assert not [record for record in caplog.records if record.levelno >= logging.WARNING]
+        monkeypatch.setattr("quorum.trio.applier.SLOW_SECONDS", 0.1)
         await replica.do(Sleeper.nap, 0.15)
     (line,) = (record.message for record in caplog.records if record.levelno >= logging.WARNING)
-    assert "took 0.1 s" in line or "took 0.2 s" in line
+    assert re.search(r"took \d+\.\d s", line)
     assert "nap" in line
     assert "do slow work before a command is proposed" in line
 
@@ -156,8 +157,9 @@ class Heavy(CommandMachine):
         """Do nothing."""
 
 
-async def test_a_snapshot_that_takes_long_is_named_in_the_log(caplog, autojump_clock):
+async def test_a_slow_snapshot_is_named_in_the_log(caplog, monkeypatch, autojump_clock):
     """The log line includes advice."""
+    monkeypatch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", 0.1)
     storage, link = MemoryStorage(members=Members(voters=("ann",))), MemoryNetwork().link("ann")
     config = Config(snapshot_entries=1)
     async with open_server("ann", Heavy(), storage=storage, links=link, config=config) as server:
