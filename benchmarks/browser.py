@@ -38,7 +38,7 @@ class PageAgent:
 
     def start(self) -> None:
         """Start the process, also after `kill`."""
-        line = [sys.executable, "-m", "catalog", "agent", "--config", str(self._file)]
+        line = [sys.executable, "-m", "catalog_agent", "agent", "--config", str(self._file)]
         self.process = subprocess.Popen(line)
 
     def kill(self) -> None:

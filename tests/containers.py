@@ -1,4 +1,4 @@
-"""Runs the command lines of deploy/kubernetes.yaml and deploy/compose.yaml without containers.
+"""Runs the command lines of apps/agent/deploy/kubernetes.yaml and apps/agent/deploy/compose.yaml without containers.
 
     unshare --map-root-user --mount --net python -m tests.containers
 
@@ -69,7 +69,7 @@ class Platform:
             volume = str(self.directory / name)
             line = self.arguments(name, self.hosts[name])
             line = [part.replace("/var/lib/catalog", volume) for part in line]
-            self.processes[name] = subprocess.Popen([sys.executable, "-m", "catalog", *line])
+            self.processes[name] = subprocess.Popen([sys.executable, "-m", "catalog_agent", *line])
         began = time.monotonic()
         while not all(self.ask(name, "GET", "catalog/nodes") for name in self.hosts):
             assert time.monotonic() < began + PATIENCE, "the servers did not become ready"

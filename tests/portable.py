@@ -269,7 +269,7 @@ def test_the_command_line_prints_all_characters(agent):
 @pytest.mark.parametrize("key", KEYS)
 def test_a_key_stops_an_agent(key):
     """It stops in order."""
-    line = ("-m", "catalog", "agent", "--dev", "--bind", *addresses(1))
+    line = ("-m", "catalog_agent", "agent", "--dev", "--bind", *addresses(1))
     status, rest = interrupt(key, *line, after="Ctrl-C")
     assert (0, True) == (status, "a second signal" in rest), rest
 
@@ -304,7 +304,17 @@ def test_a_key_ends_a_program_and_releases_its_lock(agent, key):
         print("working", flush=True)
         time.sleep(600)
     """
-    line = ("-m", "catalog", "lock", "--agent", agent.address, "job", sys.executable, "-c", program)
+    line = (
+        "-m",
+        "catalog_agent",
+        "lock",
+        "--agent",
+        agent.address,
+        "job",
+        sys.executable,
+        "-c",
+        program,
+    )
     assert (128 + KEYS[key], "") == interrupt(key, *line, after="working")
     with catalog.blocking.fail_after(5), agent.lock("job"):
         pass
@@ -312,7 +322,9 @@ def test_a_key_ends_a_program_and_releases_its_lock(agent, key):
 
 def test_ctrl_c_stops_the_demo_and_its_processes():
     """It reaches only the demo, so no child seems to have died."""
-    status, rest = interrupt(CTRL_C, "-m", "catalog", "demo", "--partition", after="without any")
+    status, rest = interrupt(
+        CTRL_C, "-m", "catalog_agent", "demo", "--partition", after="without any"
+    )
     failures = [line for line in rest.splitlines() if line.startswith("FAILED")]
     assert (130, ["FAILED: interrupted by SIGINT"]) == (status, failures), rest
 

@@ -16,7 +16,8 @@ import trio
 
 import catalog
 import rumor
-from catalog.features import kv, queries
+from catalog.features import kv
+from catalog_agent.features import queries
 from rumor.testing import MemoryNetwork
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"

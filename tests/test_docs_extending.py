@@ -22,9 +22,9 @@ import trio
 from catalog import AgentConfig, Service, open_catalog
 from catalog.features.local.probes import PROBES
 from catalog.features.services.checks import UnixCheck
-from catalog.interfaces.cli import main
-from catalog.interfaces.cli.config_file import CHECKS
-from catalog.interfaces.http.app import ROUTES
+from catalog_agent.cli import main
+from catalog_agent.cli.config_file import CHECKS
+from catalog_agent.http.app import ROUTES
 from quorum.config import Config
 from quorum.core.events import Recovered
 from quorum.core.messages import Members, SnapshotMark

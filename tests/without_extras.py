@@ -28,8 +28,8 @@ ADAPTERS = re.compile(r"\.(aiohttp|httpx|requests|stateful)$")
 
 def interface(**address: Any) -> None:
     from catalog import AgentConfig  # noqa: PLC0415
-    from catalog.interfaces.cli.config_file import Settings  # noqa: PLC0415
-    from catalog.interfaces.cli.interfaces import import_interfaces  # noqa: PLC0415
+    from catalog_agent.cli.config_file import Settings  # noqa: PLC0415
+    from catalog_agent.cli.interfaces import import_interfaces  # noqa: PLC0415
 
     import_interfaces(Settings(AgentConfig("ann"), **address))
 
@@ -41,20 +41,20 @@ def http_check() -> object:
 
 USES: list[tuple[str, Callable[[], object]]] = [
     ("checks", http_check),
-    ("cli", lambda: import_module("catalog.interfaces.cli").main(["members"])),
+    ("cli", lambda: import_module("catalog_agent.cli").main(["members"])),
     ("dns", lambda: interface(dns="127.0.0.1:0")),
-    ("dns", lambda: import_module("catalog.interfaces.dns.server")),
-    ("encryption", lambda: import_module("catalog.interfaces.cli.certificates")),
+    ("dns", lambda: import_module("catalog_agent.dns.server")),
+    ("encryption", lambda: import_module("catalog_agent.cli.certificates")),
     ("encryption", lambda: import_module("rumor").Keyring(bytes(16))),
     ("http", lambda: interface(http="127.0.0.1:0")),
-    ("http", lambda: import_module("catalog.interfaces.http.app")),
-    ("http", lambda: import_module("catalog.interfaces.http.server")),
+    ("http", lambda: import_module("catalog_agent.http.app")),
+    ("http", lambda: import_module("catalog_agent.http.server")),
     ("metrics", lambda: import_module("quorum.metrics")),
     ("metrics", lambda: import_module("quorum.serve.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog.metrics")),
-    ("patroni", lambda: import_module("quorum.patroni.__main__").main(["install"])),
-    ("patterns", lambda: import_module("catalog.patterns").Pattern("a")),
+    ("patroni", lambda: import_module("quorum_patroni.__main__").main(["install"])),
+    ("patterns", lambda: import_module("catalog_agent.patterns").Pattern("a")),
 ]
 
 

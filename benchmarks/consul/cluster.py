@@ -75,7 +75,7 @@ def our_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[str
         settings[f"acl.{secret}"] = MANAGEMENT_TOKEN
     path = data.with_suffix(".toml")
     path.write_text("".join(f"{name} = {json.dumps(value)}\n" for name, value in settings.items()))
-    return [sys.executable, "-m", "catalog", "agent", "--config", str(path)]
+    return [sys.executable, "-m", "catalog_agent", "agent", "--config", str(path)]
 
 
 def consul_command(node: Node, seeds: list[str], data: Path, acl: bool) -> list[str]:  # noqa: FBT001

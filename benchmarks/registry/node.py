@@ -25,10 +25,10 @@ import trio
 import catalog
 from benchmarks.node import Load, read_commands, say
 from catalog import Agent, AgentConfig, Consistency
-from catalog.interfaces.cli.memory import keep_trimming, tune_collector
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
-from catalog.interfaces.http.server import serve_http
+from catalog_agent.cli.memory import keep_trimming, tune_collector
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
+from catalog_agent.http.server import serve_http
 
 VALUE = b"v" * 128
 KEYS = 1000

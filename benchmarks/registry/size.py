@@ -16,12 +16,12 @@ from catalog import Client, Consistency, Delta, Node, Service, Status, Subscript
 from catalog.cluster.requests import Info
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import CheckState, Instance
-from catalog.snapshots import restore, save
 from catalog.store.command import Applied, Command
 from catalog.store.transactions import batches
 from catalog.store.write import Write
 from catalog.watch.multiplexer import Direct
 from catalog.watch.requests import WatchUpdate
+from catalog_agent.snapshots import restore, save
 
 PER_NODE = 100
 PER_SERVICE = 10

@@ -185,7 +185,6 @@ class Catalog(Registry[api.Catalog]):
     wait_change = awaited(api.Catalog.wait_change, writes=False)
     services = awaited(api.Catalog.services, writes=False)
     nodes = awaited(api.Catalog.nodes, writes=False)
-    execute_query = awaited(api.Catalog.execute_query, writes=False)
     get = awaited(api.Catalog.get, writes=False)
     keys = awaited(api.Catalog.keys, writes=False)
     items = awaited(api.Catalog.items, writes=False)
@@ -199,8 +198,6 @@ class Catalog(Registry[api.Catalog]):
     acquire = awaited(api.Catalog.acquire)
     release = awaited(api.Catalog.release)
     leader = awaited(api.Catalog.leader, writes=False)
-    events = awaited(api.Catalog.events, writes=False)
-    fire_event = awaited(api.Catalog.fire_event)
 
     registered = context(api.Catalog.registered, no_facade)
     session = context(api.Catalog.session, LiveSession)

@@ -22,7 +22,6 @@ from catalog.config.tls import Trust
 from catalog.errors import (
     Refused,
 )
-from catalog.features.events.requests import Event, EventList, Events, FireEvent
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.locks import ClientContext, Held, LiveSession, open_session
 from catalog.features.kv.queries import Get, Items, Keys
@@ -39,8 +38,6 @@ from catalog.features.local.requests import (
     Register,
     RegisterLocalCheck,
 )
-from catalog.features.queries.requests import ExecuteQuery, result_of
-from catalog.features.queries.values import QueryResult
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.queries import Lookup, Nodes, Services, answer_of
@@ -250,20 +247,6 @@ class Catalog(Registry):
     ) -> tuple[NodeView, ...]:
         """Return all nodes with their health and their instances, sorted by name."""
         return (await self.ask(Nodes(consistency=consistency))).value
-
-    async def execute_query(
-        self, name: str, *, near: str = "", consistency: Consistency = Consistency.DEFAULT
-    ) -> QueryResult | None:
-        """Return the result of a prepared query, or `None` if there is no such query.
-
-        `near` is the name of a node, and replaces the setting of the query.
-
-        Raises:
-            PermissionDenied: the token may read none of the instances.
-            NoPath: none was found, and a data centre of the failover did not answer.
-
-        """
-        return result_of(await self.ask(ExecuteQuery(name, near=near, consistency=consistency)))
 
     # Keys.
 
@@ -544,28 +527,6 @@ class Catalog(Registry):
         """
         one = KeySubscription(KEY_TABLE, PREFIX, prefix, self._transport, random=self.random)
         return Subscribing(one, self.nursery)
-
-    # Events.
-
-    async def fire_event(
-        self, name: str, payload: bytes = b"", *, node: str = "", service: str = "", tag: str = ""
-    ) -> Event:
-        """Send an event to all agents by gossip, or only to those that match the patterns.
-
-        Args:
-            name: the name of the event.
-            payload: its content; with name and patterns about 500 bytes at most.
-            node: a regular expression that matches a part of the agent's name.
-            service: a regular expression that matches a part of a service's name, ...
-            tag: ... and one that matches a part of one of this service's tags.
-
-        """
-        return await self.ask(FireEvent(name, payload, node, service, tag))
-
-    async def events(self, name: str = "") -> tuple[Event, ...]:
-        """Return the latest events that the agent received, oldest first."""
-        found: EventList = await self.ask(Events(name))
-        return found.events
 
     async def _apply(self, command: Command[Any]) -> Applied:
         applied: Applied = await self.ask(Write(command))

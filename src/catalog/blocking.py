@@ -200,7 +200,6 @@ class Catalog(Registry[api.Catalog]):
     wait_change = blocking(api.Catalog.wait_change, writes=False)
     services = blocking(api.Catalog.services, writes=False)
     nodes = blocking(api.Catalog.nodes, writes=False)
-    execute_query = blocking(api.Catalog.execute_query, writes=False)
     get = blocking(api.Catalog.get, writes=False)
     keys = blocking(api.Catalog.keys, writes=False)
     items = blocking(api.Catalog.items, writes=False)
@@ -214,8 +213,6 @@ class Catalog(Registry[api.Catalog]):
     acquire = blocking(api.Catalog.acquire)
     release = blocking(api.Catalog.release)
     leader = blocking(api.Catalog.leader, writes=False)
-    events = blocking(api.Catalog.events, writes=False)
-    fire_event = blocking(api.Catalog.fire_event)
 
     registered = context(api.Catalog.registered, no_facade)
     session = context(api.Catalog.session, LiveSession)

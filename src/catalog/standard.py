@@ -12,12 +12,9 @@ from catalog.config.agent import AgentConfig
 from catalog.feature import Feature
 from catalog.features.acl import ACL
 from catalog.features.coordinates import COORDINATES
-from catalog.features.events import EVENTS
 from catalog.features.gossip_services import GOSSIP_SERVICES
-from catalog.features.history import HISTORY
 from catalog.features.kv import KV
 from catalog.features.local import LOCAL
-from catalog.features.queries import QUERIES
 from catalog.features.services import SERVICES
 from catalog.features.sessions import SESSIONS
 from catalog.node import Reloader
@@ -30,9 +27,6 @@ STANDARD: Final = (
     KV,
     GOSSIP_SERVICES,
     LOCAL,
-    EVENTS,
-    QUERIES,
-    HISTORY,
     ACL,
 )
 """The features of `open_catalog`. A feature comes after those whose tables or parts it uses."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ from attrs import define, field
 
 import rumor
 from benchmarks.cluster import free_ports
-from catalog import Agent, AgentConfig, open_catalog
+from catalog import Agent, AgentConfig, Feature, open_catalog
 from catalog.store.command import Applied
 from tests.catalog import stores
 from tests.catalog.stores import Registry
@@ -30,13 +30,15 @@ class Agents:
 
     nursery: trio.Nursery
     directory: Path
+    features: Sequence[Feature] = ()
+    """The features that the agents have besides the standard ones."""
     scopes: dict[str, trio.CancelScope] = field(factory=dict)
     ended: dict[str, trio.Event] = field(factory=dict)
 
     def open(self, name: str, **settings: Any) -> AbstractAsyncContextManager[Agent]:
         """Open an agent in the test itself."""
         settings = {"bind": "127.0.0.1:0", "gossip": rumor.Config.local(), **settings}
-        return open_catalog(AgentConfig(name, **settings))
+        return open_catalog(AgentConfig(name, **settings), *self.features)
 
     async def start(self, name: str, **settings: Any) -> Agent:
         """Start an agent on a free port, with fast gossip."""

@@ -14,11 +14,11 @@ from catalog import STANDARD, Agent
 from catalog.api import ScopedCatalog
 from catalog.certificate_expiry import CertificateExpiry
 from catalog.cluster.requests import Metrics
-from catalog.features.history.requests import Overview
-from catalog.interfaces.cli.config_file import Settings
-from catalog.interfaces.cli.interfaces import start_interfaces
-from catalog.interfaces.http.settings import HttpSettings
 from catalog.testing import open_cluster
+from catalog_agent.cli.config_file import Settings
+from catalog_agent.cli.interfaces import start_interfaces
+from catalog_agent.features.history.requests import Overview
+from catalog_agent.http.settings import HttpSettings
 from quorumkit.certificates import Certificates
 
 

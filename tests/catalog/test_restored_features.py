@@ -5,8 +5,9 @@ from __future__ import annotations
 import trio
 from attrs import frozen
 
-from catalog import Command, Feature, Query, Table, snapshots
+from catalog import Command, Feature, Query, Table
 from catalog.testing import open_cluster
+from catalog_agent import snapshots
 
 
 @frozen

@@ -13,7 +13,7 @@ import pytest
 import catalog
 import quorum
 import rumor
-from catalog import snapshots
+from catalog_agent import snapshots
 from quorum import backup, inspect, recover, replace
 from quorum.storage.record_format import ChainEnd, pack_record
 from rumor.trio.memory import MemoryNetwork

@@ -8,10 +8,10 @@ import pytest
 
 import catalog
 import rumor.snapshot
-from catalog import snapshots
 from catalog.cluster.keyring import load_keyring
 from catalog.cluster.remembered import RememberedMembers
 from catalog.rpc.frames import Frame
+from catalog_agent import snapshots
 from quorum.core.messages import Message
 from rumor.wire.fields import KINDS
 from tests.compatibility import messages

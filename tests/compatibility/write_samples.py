@@ -19,8 +19,8 @@ from attrs import define, field
 import catalog
 import quorum
 import rumor
-from catalog import snapshots
 from catalog.cluster.requests import ChangeKeyring, KeyAction
+from catalog_agent import snapshots
 from quorum.batteries import Dict
 from quorum.sqlite import Database
 from rumor.trio.memory import MemoryNetwork

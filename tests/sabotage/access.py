@@ -112,7 +112,7 @@ def copy_outlives_its_permissions(patch):
 @broken(Named(f"{LASTING}the_log_stream_ends_with_its_permission[token]"))
 def log_stream_checked_once(patch):
     """The stream of the log goes on after its token has ended."""
-    patch.setattr("catalog.interfaces.http.monitor._while_permitted", lambda _, lines: lines)
+    patch.setattr("catalog_agent.http.monitor._while_permitted", lambda _, lines: lines)
 
 
 @broken(

@@ -12,13 +12,13 @@ from catalog.client import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
 from catalog.features.kv.queries import Get
-from catalog.features.queries import failover
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.request import Answerer
 from catalog.store.write import Write
 from catalog.wan.pool import Pool
 from catalog.watch.requests import Watch
+from catalog_agent.features.queries import failover
 from tests.sabotage.registry_runs import RegistryRuns
 from tests.sabotage.rows import broken
 

@@ -296,24 +296,23 @@ def log_entries_validated(patch: pytest.MonkeyPatch) -> None:
 )
 def history_ignores_tokens(patch: pytest.MonkeyPatch) -> None:
     """The history shows events of services and keys that the caller may not read."""
-    patch.setattr("catalog.features.history.requests.is_visible", lambda *_: True)
+    patch.setattr("catalog_agent.features.history.requests.is_visible", lambda *_: True)
 
 
 @broken(
     Named(
-        "tests/catalog/interfaces/http/test_ports.py"
-        "::test_other_addresses_check_the_host_only_on_request",
+        "apps/agent/tests/http/test_ports.py::test_other_addresses_check_the_host_only_on_request",
         rows="tests.sabotage.registry",
     )
 )
 def host_not_checked(patch: pytest.MonkeyPatch) -> None:
     """The HTTP port accepts any `Host`, so a web page can use it under its own domain name."""
-    patch.setattr("catalog.interfaces.http.guard.Guard._is_own", lambda *_: True)
+    patch.setattr("catalog_agent.http.guard.Guard._is_own", lambda *_: True)
 
 
 @broken(
     Named(
-        "tests/catalog/interfaces/http/test_ports.py::test_https_can_require_client_certificates",
+        "apps/agent/tests/http/test_ports.py::test_https_can_require_client_certificates",
         rows="tests.sabotage.registry",
     )
 )
@@ -335,14 +334,14 @@ def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
 
 @broken(
     Named(
-        "tests/catalog/interfaces/http/test_encodings.py::test_cached_responses_equal_uncached_ones",
+        "apps/agent/tests/http/test_encodings.py::test_cached_responses_equal_uncached_ones",
         rows="tests.sabotage.registry",
     )
 )
 def encoding_of_another_value(patch: pytest.MonkeyPatch) -> None:
     """A response is kept by its URL and token, whatever the read returns."""
     patch.setattr(
-        "catalog.interfaces.http.encodings.Encodings._find",
+        "catalog_agent.http.encodings.Encodings._find",
         lambda self, key, _value: self._entries.get(key, (None, None))[1],
     )
 

@@ -19,7 +19,7 @@ from catalog import connect
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.features.kv.values import KeyValue
-from catalog.interfaces.demo.processes import Child, Supervisor
+from catalog_agent.demo.processes import Child, Supervisor
 from quorum.testing.simulation.linearizability import Operation, unexplained
 
 pytestmark = pytest.mark.long

@@ -10,8 +10,8 @@ from catalog.cluster.operator import TransferLeadership
 from catalog.features.kv.commands import Acquire
 from catalog.features.sessions.table import CreateSession, RenewSession
 from catalog.features.sessions.values import Session
-from catalog.snapshots import restore, save
 from catalog.store.write import Write
+from catalog_agent.snapshots import restore, save
 
 PATIENCE = 40.0
 

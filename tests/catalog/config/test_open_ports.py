@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from catalog.config.open_ports import agent_warnings
-from catalog.interfaces.cli.config_file import parse_settings
-from catalog.interfaces.cli.interfaces import interface_warnings
+from catalog_agent.cli.config_file import parse_settings
+from catalog_agent.cli.interfaces import interface_warnings
 
 TLS = 'tls_ca = "a"\ntls_cert = "b"\ntls_key = "c"\n'
 KEY = 'encrypt = "AAAAAAAAAAAAAAAAAAAAAA=="\n'

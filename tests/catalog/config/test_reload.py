@@ -31,7 +31,7 @@ def write(path: Path, address: str, services: str, *, more: str = "") -> None:
 
 def start(path: Path) -> subprocess.Popen[str]:
     """Start an agent with a file, as a process."""
-    line = [sys.executable, "-m", "catalog", "agent", "--config", str(path)]
+    line = [sys.executable, "-m", "catalog_agent", "agent", "--config", str(path)]
     return subprocess.Popen(line, stderr=subprocess.PIPE, text=True)
 
 

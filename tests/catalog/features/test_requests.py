@@ -59,17 +59,6 @@ from catalog.features.acl.values import AccessRole, Identity, Policy, ResolvedTo
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.events.requests import Event, EventList, Events, FireEvent
-from catalog.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolder,
-    LockHolders,
-    Overview,
-    OverviewReport,
-    ReportAgent,
-)
-from catalog.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
 from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.values import KeyValue
@@ -88,14 +77,6 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    Queries,
-    RunQuery,
-)
-from catalog.features.queries.values import PreparedQuery, QueryResult, QueryService
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.queries import (
     Checks,
@@ -125,6 +106,25 @@ from catalog.store.write import Write
 from catalog.wan.requests import Datacenter, Datacenters, ForceLeaveWan, JoinWan, WanServer
 from catalog.watch.feed import Delta
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
+from catalog_agent.features.events.requests import Event, EventList, Events, FireEvent
+from catalog_agent.features.history.requests import (
+    History,
+    InstancesAt,
+    LockHolder,
+    LockHolders,
+    Overview,
+    OverviewReport,
+    ReportAgent,
+)
+from catalog_agent.features.history.values import HistoryEvent, HistoryKind, PastInstance, Problem
+from catalog_agent.features.queries.requests import (
+    ExecuteQuery,
+    ExplainQuery,
+    GetQuery,
+    Queries,
+    RunQuery,
+)
+from catalog_agent.features.queries.values import PreparedQuery, QueryResult, QueryService
 from rumor.core.coordinates import ORIGIN
 from tests.catalog.standard import REQUESTS
 

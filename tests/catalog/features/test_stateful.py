@@ -23,9 +23,6 @@ from catalog.features.kv.commands import (
 )
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.table import KEY_TABLE
-from catalog.features.queries.requests import GetQuery
-from catalog.features.queries.table import DeleteQuery, SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import GOSSIP_CHECK, Status, TtlCheck, worst
 from catalog.features.services.commands import (
     DeregisterCheck,
@@ -47,6 +44,9 @@ from catalog.store.query import Query
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
 from catalog.watch.local_copy import LocalCopy
+from catalog_agent.features.queries.requests import GetQuery
+from catalog_agent.features.queries.table import DeleteQuery, SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from quorum.core.messages import Entries
 from tests.catalog.stores import Registry, decode
 

@@ -7,13 +7,13 @@ import trio
 
 from catalog import Service
 from catalog.features.coordinates import COORDINATES, Coordinates
-from catalog.features.events import EVENTS, Events, FireEvent
 from catalog.features.gossip_services import GOSSIP_SERVICES
 from catalog.features.kv import KV, Get, PutKey
 from catalog.features.local import LOCAL, Register
 from catalog.features.services import SERVICES, Lookup, Nodes
 from catalog.features.sessions import SESSIONS
 from catalog.testing import open_cluster
+from catalog_agent.features.events import EVENTS, Events, FireEvent
 
 
 async def test_services_alone_list_the_members(autojump_clock):

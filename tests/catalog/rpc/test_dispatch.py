@@ -6,13 +6,13 @@ import pytest
 
 from catalog.cluster.operator import AddServer, Peers
 from catalog.cluster.requests import Info, Leave, Members, Metrics
-from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Get
 from catalog.features.local.requests import Heartbeat, Register
 from catalog.features.services.values import Service
 from catalog.rpc.dispatch import Dispatcher, check_forwardable
 from catalog.rpc.request import Answerer, answers, handlers_of
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
+from catalog_agent.features.events.requests import FireEvent
 from tests.catalog.standard import REQUESTS
 
 

@@ -14,7 +14,6 @@ from catalog.errors import ProtocolError
 from catalog.features.coordinates import values as coordinates
 from catalog.features.kv import values as keys
 from catalog.features.kv.commands import PutKey
-from catalog.features.queries import values as prepared_queries
 from catalog.features.services import checks
 from catalog.features.services import values as services
 from catalog.features.services.checks import Status, TtlCheck
@@ -24,6 +23,7 @@ from catalog.features.sessions import values as sessions
 from catalog.store.command import Refusal
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import encode
+from catalog_agent.features.queries import values as prepared_queries
 from tests.catalog.stores import OPERATIONS, Registry
 from tests.simulation.registry.extremes import Extremes
 

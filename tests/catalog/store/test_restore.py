@@ -11,7 +11,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from catalog.errors import ProtocolError
-from catalog.features.history.timeline import TIMELINE
 from catalog.features.kv.commands import LOCK_DELAYED, Acquire, DeleteKey, PutKey, Release
 from catalog.features.kv.queries import Get, Keys
 from catalog.features.services.checks import TtlCheck
@@ -25,6 +24,7 @@ from catalog.store.command import Refusal
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES, AppendChunk
 from catalog.store.versions import RaiseVersions
 from catalog.store.write import encode
+from catalog_agent.features.history.timeline import TIMELINE
 from quorum.core.messages import Entries
 from tests.catalog.stores import FEATURES, Registry, write
 
@@ -56,7 +56,7 @@ def new():
 
 
 def chunks_of(snapshot, *, size=100, name="r1"):
-    """Cut a snapshot, as `catalog.snapshots` does."""
+    """Cut a snapshot, as `catalog_agent.snapshots` does."""
     cuts = [snapshot[at : at + size] for at in range(0, len(snapshot), size)]
     return [
         AppendChunk.of(

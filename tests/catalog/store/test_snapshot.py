@@ -8,8 +8,6 @@ from catalog import CheckState, Node, ProtocolError, Service, Status, Store, Ttl
 from catalog.features.coordinates.table import SetCoordinates
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.commands import (
     RegisterCheck,
     RegisterNode,
@@ -19,6 +17,8 @@ from catalog.features.services.commands import (
 from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store.snapshot import parts_by_table
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import FEATURES, Registry, write
 
 

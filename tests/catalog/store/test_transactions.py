@@ -24,8 +24,6 @@ from catalog.features.kv.commands import (
     ReadKey,
     ReadTree,
 )
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import (
     UNKNOWN_CHECK,
@@ -45,6 +43,8 @@ from catalog.features.sessions.table import CreateSession, DestroySession
 from catalog.features.sessions.values import Session
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.transactions import Transaction
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]

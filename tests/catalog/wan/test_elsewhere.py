@@ -18,15 +18,15 @@ from dns.rcode import Rcode
 
 import rumor
 from catalog import Agent, Service, connect
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService
-from catalog.interfaces.cli import main
-from catalog.interfaces.dns.server import DnsServer
-from catalog.interfaces.dns.settings import DnsSettings
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
 from catalog.store.write import Write
 from catalog.wan.requests import Datacenters
+from catalog_agent.cli import main
+from catalog_agent.dns.server import DnsServer
+from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 from quorum import Config
 
 Run: TypeAlias = Callable[..., Awaitable[tuple[int, str, str]]]

@@ -24,7 +24,6 @@ from rumor import (
     UserEvent,
     open_agent,
 )
-from rumor.inspect import main as inspect
 from rumor.snapshot import SnapshotFile, read
 from rumor.trio.memory import MemoryNetwork
 from rumor.trio.ports import open_sockets
@@ -313,10 +312,8 @@ async def test_a_snapshot_that_cannot_be_used_is_refused_at_the_start(
                 pass
 
 
-async def test_two_agents_on_sockets_find_each_other_again(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    """The test runs in real time, and then inspects the snapshot file."""
+async def test_two_agents_on_sockets_find_each_other_again(tmp_path: Path) -> None:
+    """The test runs in real time, and then reads the snapshot file."""
     accusations: list[object] = []
     async with open_agent("ada", config=FAST, open_port=open_sockets) as ada:
         async with open_agent(
@@ -336,7 +333,5 @@ async def test_two_agents_on_sockets_find_each_other_again(
                         accusations.append(event)  # noqa: PERF401  # they come over time
 
     assert accusations == []
-    assert inspect([str(tmp_path / "bob")]) == 0
-    out = capsys.readouterr().out
-    assert "incarnation 1" in out
-    assert f"ada  127.0.0.1:{ada.address[1]}" in out
+    saved = read((tmp_path / "bob").read_bytes())
+    assert (1, ["ada"]) == (saved.incarnation, [*saved.members])

@@ -28,8 +28,8 @@ from catalog import AccessConfig, AgentConfig, Catalog, CatalogError, Service, S
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeleteToken, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
-from catalog.interfaces.dns.server import DnsServer
-from catalog.interfaces.dns.settings import DnsSettings
+from catalog_agent.dns.server import DnsServer
+from catalog_agent.dns.settings import DnsSettings
 from tests.simulation.registry import chaos
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic

@@ -5,11 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from catalog import Handler, Request
-from catalog.features.gossip_services.overview import MergedOverview
 from catalog.features.gossip_services.publisher import RecordPublisher
 from catalog.features.gossip_services.reads import READS, MergedReads
 from catalog.features.gossip_services.view import GossipView
-from catalog.features.history.requests import Overview
 from catalog.features.local.registrar import Publishing
 from catalog.features.local.registrations import LocalState
 
@@ -22,28 +20,21 @@ class GossipReplication(Publishing):
 
     def __init__(self, node: RunningNode) -> None:
         self._node = node
-        self._serverless = node.config.serverless
-        self._view = GossipView(node.config, node.gossip, node.agents)
+        self.view = GossipView(node.config, node.gossip, node.agents)
+        """The instances of all living agents."""
 
     def publisher_for(self, local: LocalState) -> RecordPublisher:
         """See `Publishing.publisher_for`."""
-        return RecordPublisher(local, self._node.gossip, self._view, self._node.config)
+        return RecordPublisher(local, self._node.gossip, self.view, self._node.config)
 
     def middleware(self, kind: type[Request[Any]], route: Handler) -> Handler:
         """Merge the gossip instances into the reads of this data centre."""
-        node, view = self._node, self._view
-        merged: Handler
-        if kind in READS:
-            merged = MergedReads(view, route, node).read
-        elif kind is Overview:
-            servers = None if self._serverless else route
-            merged = MergedOverview(
-                view, node.agents, servers, node.guard, node.wall_clock, node.certificates
-            ).overview
-        else:
+        if kind not in READS:
             return route
+        node = self._node
+        merged = MergedReads(self.view, route, node).read
         return lambda one: route(one) if one.datacenter and node.is_elsewhere(one) else merged(one)
 
     async def run(self) -> None:
         """Follow the records of all agents."""
-        await self._view.run()
+        await self.view.run()

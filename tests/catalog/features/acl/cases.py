@@ -48,14 +48,6 @@ from catalog.features.acl.tables import DeleteRole
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.table import Coordinates, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
-from catalog.features.events.requests import Events, FireEvent
-from catalog.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolders,
-    Overview,
-    ReportAgent,
-)
 from catalog.features.kv.commands import (
     Acquire,
     DeleteKey,
@@ -81,15 +73,6 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
-from catalog.features.queries.requests import (
-    ExecuteQuery,
-    ExplainQuery,
-    GetQuery,
-    Queries,
-    RunQuery,
-)
-from catalog.features.queries.table import DeleteQuery, SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.commands import (
     DeregisterCheck,
     DeregisterNode,
@@ -124,6 +107,23 @@ from catalog.store.command import Command
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk
 from catalog.wan.requests import Datacenters, ForceLeaveWan, JoinWan
 from catalog.watch.requests import Watch, WatchMany
+from catalog_agent.features.events.requests import Events, FireEvent
+from catalog_agent.features.history.requests import (
+    History,
+    InstancesAt,
+    LockHolders,
+    Overview,
+    ReportAgent,
+)
+from catalog_agent.features.queries.requests import (
+    ExecuteQuery,
+    ExplainQuery,
+    GetQuery,
+    Queries,
+    RunQuery,
+)
+from catalog_agent.features.queries.table import DeleteQuery, SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 
 OPEN = "open"
 ID, OTHER = (f"{digit * 8}-0000-4000-8000-000000000000" for digit in "12")

@@ -26,9 +26,6 @@ from catalog.features.acl.values import Token
 from catalog.features.kv.commands import DeleteKey, PutKey, ReadKey
 from catalog.features.kv.queries import Get, Items, Keys
 from catalog.features.local.requests import Deregister, LocalServices, Register
-from catalog.features.queries.requests import ExecuteQuery, GetQuery, Queries
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.queries import Lookup, Nodes, Services
 from catalog.features.services.values import Service
 from catalog.features.sessions.table import CreateSession, DestroySession, Sessions
@@ -38,6 +35,9 @@ from catalog.store.snapshot_requests import OpenSnapshot
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import Watch
+from catalog_agent.features.queries.requests import ExecuteQuery, GetQuery, Queries
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 
 ROOT = "root"
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from catalog.interfaces.cli import main
-from catalog.interfaces.cli.connection import TOKEN_VARIABLE
+from catalog_agent.cli import main
+from catalog_agent.cli.connection import TOKEN_VARIABLE
 
 LIMIT_SECONDS = 60
 

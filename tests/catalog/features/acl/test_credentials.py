@@ -6,12 +6,12 @@ import pytest
 import trio
 
 from catalog import HttpCheck, Service
-from catalog.features.history.requests import History, Overview
 from catalog.features.local.requests import LocalChecks, LocalService, LocalServices
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import ScriptCheck
 from catalog.features.services.credentials import public_check, public_url
 from catalog.features.services.queries import Lookup
+from catalog_agent.features.history.requests import History, Overview
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.features.acl.conftest import ROOT
 
 SECRET = "hunter2"

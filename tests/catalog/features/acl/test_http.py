@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from catalog.config.access import AccessConfig
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 
 ANONYMOUS = "00000000-0000-0000-0000-000000000002"
 MANAGEMENT = "00000000-0000-0000-0000-000000000001"

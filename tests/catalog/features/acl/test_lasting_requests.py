@@ -16,18 +16,18 @@ from catalog.api import ScopedCatalog
 from catalog.features.acl.requests import ChangeAccess
 from catalog.features.acl.tables import DeletePolicy, DeleteToken, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
-from catalog.features.events.requests import Events
 from catalog.features.kv.queries import Get
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.queries import Lookup
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
 from catalog.store.changes import ChangeKind
 from catalog.store.content import PREFIX
 from catalog.testing import open_cluster
 from catalog.watch.feed import Feed
 from catalog.watch.multiplexer import Direct, Multiplexer
 from catalog.watch.subscriptions import TableSubscription
+from catalog_agent.features.events.requests import Events
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 
 ALL = {
     f"{resource}_prefix": {"": {"policy": "write"}}

@@ -35,22 +35,22 @@ from catalog.features.acl.requests import (
 )
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
 from catalog.features.acl.values import AccessRole, Identity, Policy, Token
-from catalog.features.events.requests import FireEvent
 from catalog.features.kv.queries import Items
 from catalog.features.local.registrar import Registrar
 from catalog.features.local.requests import Hold, LocalChecks, LocalServices
-from catalog.features.queries.requests import Queries
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.queries import GetNode
 from catalog.features.sessions.table import Sessions
-from catalog.interfaces.dns.server import serve_dns
-from catalog.interfaces.http import disabled
-from catalog.interfaces.http.app import ROUTES, build_app, pattern_of
-from catalog.interfaces.http.endpoint import Site
 from catalog.store.query import Reply
 from catalog.store.transactions import Batch, Transaction
 from catalog.store.write import Write
 from catalog.watch.requests import WatchMany
+from catalog_agent.dns.server import serve_dns
+from catalog_agent.features.events.requests import FireEvent
+from catalog_agent.features.queries.requests import Queries
+from catalog_agent.http import disabled
+from catalog_agent.http.app import ROUTES, build_app, pattern_of
+from catalog_agent.http.endpoint import Site
 from tests.catalog.features.acl import cases
 from tests.catalog.standard import REQUESTS
 from tests.catalog.stores import COMMANDS

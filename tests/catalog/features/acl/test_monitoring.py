@@ -2,14 +2,6 @@
 
 from __future__ import annotations
 
-from catalog.features.history.requests import (
-    History,
-    InstancesAt,
-    LockHolders,
-    Overview,
-    ReportAgent,
-)
-from catalog.features.history.values import Problem
 from catalog.features.kv.commands import Acquire
 from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.commands import RegisterNode, RegisterService
@@ -17,6 +9,14 @@ from catalog.features.services.values import Node, Service
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.store.write import Write
+from catalog_agent.features.history.requests import (
+    History,
+    InstancesAt,
+    LockHolders,
+    Overview,
+    ReportAgent,
+)
+from catalog_agent.features.history.values import Problem
 
 
 async def test_hidden_items_are_neither_listed_nor_counted(agent, make_token):

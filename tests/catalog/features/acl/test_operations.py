@@ -28,13 +28,13 @@ from catalog.features.acl.server import AccessServer
 from catalog.features.acl.tables import DeletePolicy, SetPolicy, SetToken
 from catalog.features.acl.values import Policy, Token
 from catalog.features.kv.queries import Get
-from catalog.features.queries.requests import ExecuteQuery
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.features.services.queries import GetNode
 from catalog.rpc.request import Consistency
 from catalog.store.write import Write, encode
 from catalog.wan.requests import Datacenters, JoinWan
+from catalog_agent.features.queries.requests import ExecuteQuery
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
 from tests.catalog.stores import decode
 
 READ_A = {"key_prefix": {"a/": {"policy": "read"}}}

@@ -27,14 +27,14 @@ from catalog.features.local.registrar import Registrar
 from catalog.features.local.registrations import LocalState
 from catalog.features.local.requests import Deregister, Hold, LocalServices, Register
 from catalog.features.local.tokens import TokenWriter
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
-from catalog.interfaces.dns.server import DnsServer
-from catalog.interfaces.dns.settings import DnsSettings
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
 from catalog.store.replica import Replica
 from catalog.testing import open_cluster
+from catalog_agent.dns.server import DnsServer
+from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 
 ROOT, AGENT = "root", "agent"
 WRITE_WEB = {"service": {"web": {"policy": "write"}}}

@@ -6,8 +6,8 @@ import httpx
 import pytest
 import trio
 
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 
 RULES = 'node_prefix "" { policy = "read" } service "db" { policy = "%s" }'
 PATH = "catalog/service/db"

@@ -15,10 +15,10 @@ from catalog import HttpCheck, ServersNeeded, Service, TtlCheck, Unavailable, co
 from catalog.features.local.requests import LocalServices
 from catalog.features.services.queries import Checks, GetNode, Lookup, Services
 from catalog.features.services.table import SERVICE_TABLE
-from catalog.interfaces.dns.server import serve_dns
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
 from catalog.wan.requests import Datacenters
+from catalog_agent.dns.server import serve_dns
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 from tests.catalog.conftest import PATIENCE
 
 

@@ -15,11 +15,11 @@ from catalog import STANDARD, Service, Status, TtlCheck, Unavailable
 from catalog.api import ScopedCatalog
 from catalog.features.local.requests import RegisterLocalCheck
 from catalog.features.services.queries import Checks, Lookup, Nodes, Services
-from catalog.interfaces.dns.server import DnsServer
-from catalog.interfaces.dns.settings import DnsSettings
-from catalog.interfaces.http.app import build_app
-from catalog.interfaces.http.endpoint import Site
 from catalog.testing import open_cluster
+from catalog_agent.dns.server import DnsServer
+from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.http.app import build_app
+from catalog_agent.http.endpoint import Site
 from tests.catalog.conftest import PATIENCE
 
 WEB = Service("web", replication="gossip")

@@ -16,9 +16,6 @@ from catalog.features.kv.commands import (
     Release,
 )
 from catalog.features.kv.values import FencingToken
-from catalog.features.queries.requests import GetQuery
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import PreparedQuery, QueryService
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import (
     UNKNOWN_CHECK,
@@ -39,6 +36,9 @@ from catalog.features.sessions.table import (
 )
 from catalog.features.sessions.values import Behaviour, Session
 from catalog.store.command import Applied, Refusal
+from catalog_agent.features.queries.requests import GetQuery
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import PreparedQuery, QueryService
 from tests.catalog.stores import Registry
 
 Write = Callable[..., list[Applied]]

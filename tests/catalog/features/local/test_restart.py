@@ -7,10 +7,11 @@ import trio
 
 import catalog
 import rumor
-from catalog import STANDARD, Service, Status, TtlCheck, snapshots
+from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.features.local.registrar import Registrar
 from catalog.testing import open_cluster
+from catalog_agent import snapshots
 
 
 async def test_a_restart_keeps_services_passing_and_locks_held(agents):

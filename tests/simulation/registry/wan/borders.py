@@ -27,7 +27,7 @@ from itertools import permutations
 
 from attrs import define, field
 
-from catalog.features.queries.values import QueryResult
+from catalog_agent.features.queries.values import QueryResult
 from rumor.core.messages import Health
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.network import address_of

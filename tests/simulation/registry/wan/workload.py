@@ -10,11 +10,11 @@ from attrs import define, field
 
 from catalog.api import Catalog
 from catalog.errors import CatalogError, Unavailable
-from catalog.features.queries.table import SetQuery
-from catalog.features.queries.values import Failover, PreparedQuery, QueryService
 from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.store.write import Write
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.features.queries.values import Failover, PreparedQuery, QueryService
 from rumor.core.effects import Failed
 from tests.simulation.registry.invariants import Violation
 from tests.simulation.registry.site import Agent, Site

@@ -1,0 +1,16 @@
+# The `catalog` command in a container, for kubernetes.yaml and compose.yaml. From the root of the repository:
+#
+#     docker build -f apps/agent/deploy/catalog.Containerfile -t catalog:local .
+
+FROM docker.io/library/python:3.13-slim AS build
+COPY pyproject.toml README.md LICENSE /build/
+COPY src /build/src
+RUN python -m venv /opt/catalog && /opt/catalog/bin/pip install --no-cache-dir '/build[agent]'
+
+FROM docker.io/library/python:3.13-slim
+COPY --from=build /opt/catalog /opt/catalog
+RUN useradd --uid 10001 catalog && install -d -o catalog /var/lib/catalog
+USER 10001
+ENV PATH=/opt/catalog/bin:$PATH PYTHONUNBUFFERED=1
+EXPOSE 8300/tcp 8300/udp 8500/tcp
+ENTRYPOINT ["catalog"]

@@ -1,0 +1,362 @@
+"""`catalog acl`: tokens, policies, roles, and what a token may do."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, Final, Literal, TypeAlias
+from uuid import uuid4
+
+import attrs
+import trio
+from cyclopts import App, Parameter
+
+import catalog
+from catalog import HIDDEN, Access
+from catalog.features.acl.requests import (
+    AgentToken,
+    Authorize,
+    Bootstrap,
+    ChangeAccess,
+    Policies,
+    Question,
+    ResolveToken,
+    Roles,
+    SetAgentToken,
+    Tokens,
+)
+from catalog.features.acl.tables import (
+    AccessCommand,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    SetPolicy,
+    SetRole,
+    SetToken,
+)
+from catalog.features.acl.values import (
+    ANONYMOUS,
+    AccessRole,
+    Identity,
+    Policy,
+    ResolvedToken,
+    Token,
+)
+from catalog.unchecked import evolve_unchecked
+from catalog_agent.cli.connection import LOCAL, Local
+from catalog_agent.cli.output import Table
+from catalog_agent.cli.parameters import Input, Names, duration
+from catalog_agent.exit_status import Failure, sentence
+
+acl = App(
+    name="acl",
+    help="Manage access control: tokens, policies and roles.",
+    help_epilogue="""\
+```
+catalog acl bootstrap                     create the first token
+catalog acl set-policy ops ops.hcl        create or replace a policy
+catalog acl create --service web          create a token for the service web
+catalog acl explain key write app/config  may this token do it, and why?
+```
+""",
+)
+
+Lifetime: TypeAlias = Annotated[float, duration(366 * 86400.0)]
+
+
+@Parameter(name="*")
+@attrs.frozen(kw_only=True)
+class Grants:
+    """The flags that give policies and identities to a token or a role.
+
+    Args:
+        policy: Add a policy.
+        service: Add a service identity: register this service, read all services and nodes.
+        node: Add a node identity, for the agent with this name.
+        description: A text for people.
+
+    """
+
+    policy: Names = ()
+    service: Names = ()
+    node: Names = ()
+    description: str = ""
+
+    @property
+    def identities(self) -> tuple[Identity, ...]:
+        """The service and node identities."""
+        services = (Identity("service", name) for name in self.service)
+        return (*services, *(Identity("node", name) for name in self.node))
+
+
+NO_GRANTS: Final = Grants()
+
+
+@acl.command
+async def bootstrap(*, output: Path | None = None, via: Local = LOCAL) -> None:
+    """Create the first token, which may do everything.
+
+    Args:
+        output: Write the secret to this new, private file.
+
+    """
+    with _reserved(output):
+        async with via.connect() as client:
+            try:
+                token = await client.ask(Bootstrap())
+            except catalog.PermissionDenied as error:
+                raise Failure(
+                    f"{error}. If all management tokens are lost, write this index into the file "
+                    f"acl-bootstrap-reset in the leader's data directory, and repeat the command"
+                ) from None
+    _show_token(token, output, via)
+
+
+@acl.command
+async def tokens(*, via: Local = LOCAL) -> None:
+    """List all tokens, without their secrets."""
+    async with via.connect() as client:
+        found = (await client.ask(Tokens())).value
+        names = {one.id: one.name for one in (await client.ask(Policies())).value}
+        names |= {one.id: f"role {one.name}" for one in (await client.ask(Roles())).value}
+    rows = [
+        (
+            one.accessor,
+            ", ".join(
+                (
+                    *(names.get(link, link) for link in (*one.policies, *one.roles)),
+                    *(f"{identity.kind} {identity.name}" for identity in one.identities),
+                )
+            ),
+            "never" if one.expires is None else f"in {one.expires - time.time():.0f} s",
+            one.description,
+        )
+        for one in found
+    ]
+    via.show(
+        [attrs.asdict(evolve_unchecked(one, secret=HIDDEN)) for one in found],
+        Table(("accessor", "grants", "expires", "description"), rows),
+    )
+
+
+@acl.command
+async def create(
+    *,
+    grants: Grants = NO_GRANTS,
+    role: Names = (),
+    ttl: Lifetime | None = None,
+    output: Path | None = None,
+    via: Local = LOCAL,
+) -> None:
+    """Create a token and print its secret.
+
+    Args:
+        role: Add a role.
+        ttl: The time after which the token expires.
+        output: Write the secret to this new, private file.
+
+    """
+    token = Token(
+        str(uuid4()),
+        str(uuid4()),
+        grants.description,
+        policies=grants.policy,
+        roles=role,
+        identities=grants.identities,
+        expires=None if ttl is None else time.time() + ttl,
+        created=time.time(),
+    )
+    with _reserved(output):
+        async with via.connect() as client:
+            await _change(client, SetToken(token, cas=0))
+    _show_token(token, output, via)
+
+
+@acl.command
+async def update(
+    accessor: str, /, *, grants: Grants = NO_GRANTS, role: Names = (), via: Local = LOCAL
+) -> None:
+    """Replace the policies, roles and identities of a token.
+
+    Args:
+        accessor: The token's accessor ID, or 'anonymous'.
+        role: Add a role.
+
+    """
+    accessor = ANONYMOUS.accessor if accessor == "anonymous" else accessor
+    async with via.connect() as client:
+        old = (await client.ask(ResolveToken(accessor))).token
+        new = attrs.evolve(
+            old,
+            secret=str(uuid4()) if old.secret == HIDDEN else old.secret,  # servers then deny it
+            description=grants.description or old.description,
+            policies=grants.policy,
+            roles=role,
+            identities=grants.identities,
+        )
+        await _change(client, SetToken(new, cas=old.modify_index or None))
+
+
+@acl.command
+async def delete(accessor: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a token."""
+    async with via.connect() as client:
+        await _change(client, DeleteToken(accessor))
+
+
+@acl.command
+async def policies(name: str = "", /, *, via: Local = LOCAL) -> None:
+    """List all policies, or print the rules of one."""
+    async with via.connect() as client:
+        found = (await client.ask(Policies(name))).value
+    if name and not found and not via.json:
+        raise Failure(f"there is no policy {name!r}")
+    listing = Table(("name", "description"), [(one.name, one.description) for one in found])
+    via.show(
+        [attrs.asdict(evolve_unchecked(one, rules=())) for one in found],
+        found[0].text if name and found else listing,
+    )
+
+
+@acl.command
+async def set_policy(
+    name: str, file: Path, /, *, description: str = "", via: Local = LOCAL
+) -> None:
+    """Create a policy, or replace the one with its name.
+
+    Args:
+        file: The policy's rules, in HCL or JSON.
+        description: A text for people.
+
+    """
+    text = await trio.Path(file).read_text(encoding="utf-8")
+    async with via.connect() as client:
+        known = (await client.ask(Policies(name))).value
+        policy_id = known[0].id if known else str(uuid4())
+        await _change(client, SetPolicy(Policy(policy_id, name, text, description)))
+
+
+@acl.command
+async def delete_policy(name: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a policy; its tokens stay, without it."""
+    async with via.connect() as client:
+        known = (await client.ask(Policies(name))).value
+        await _change(client, DeletePolicy(known[0].id if known else name))
+
+
+@acl.command
+async def roles(*, via: Local = LOCAL) -> None:
+    """List all roles."""
+    async with via.connect() as client:
+        found = (await client.ask(Roles())).value
+        names = {one.id: one.name for one in (await client.ask(Policies())).value}
+    rows = [
+        (one.name, ", ".join(names.get(link, link) for link in one.policies), one.description)
+        for one in found
+    ]
+    via.show([attrs.asdict(one) for one in found], Table(("name", "policies", "description"), rows))
+
+
+@acl.command
+async def set_role(name: str, /, *, grants: Grants = NO_GRANTS, via: Local = LOCAL) -> None:
+    """Create a role, or replace the one with its name."""
+    async with via.connect() as client:
+        known = (await client.ask(Roles(name))).value
+        role_id = known[0].id if known else str(uuid4())
+        role = AccessRole(role_id, name, grants.description, grants.policy, grants.identities)
+        await _change(client, SetRole(role))
+
+
+@acl.command
+async def delete_role(name: str, /, *, via: Local = LOCAL) -> None:
+    """Delete a role; its tokens stay, without it."""
+    async with via.connect() as client:
+        known = (await client.ask(Roles(name))).value
+        await _change(client, DeleteRole(known[0].id if known else name))
+
+
+@acl.command
+async def agent_token(
+    purpose: Literal["default", "agent", "dns", "agent_recovery"],
+    secret: Input,
+    /,
+    *,
+    via: Local = LOCAL,
+) -> None:
+    """Give the agent a token for its own work.
+
+    Args:
+        secret: '-' reads it from standard input; '' removes it.
+
+    """
+    secret = sys.stdin.readline().strip() if secret == "-" else secret  # noqa: S105
+    async with via.connect() as client:
+        await client.ask(SetAgentToken(AgentToken(purpose), secret))
+
+
+@acl.command
+async def explain(
+    resource: str = "",
+    access: Literal["read", "list", "write"] = "read",
+    name: str = "",
+    /,
+    *,
+    accessor: str = "",
+    via: Local = LOCAL,
+) -> None:
+    """Show the rules of a token, or which of them allows or denies an access.
+
+    Args:
+        resource: For example key, service or node.
+        accessor: Explain this token instead of your own.
+
+    """
+    async with via.connect() as client:
+        if not resource:
+            _show_rules(await client.ask(ResolveToken(accessor)), via)
+            return
+        question = Question(resource, Access(access), name)
+        (verdict,) = await client.ask(Authorize((question,), accessor))
+    via.show(attrs.asdict(verdict), verdict.reason)
+    if not verdict.allowed:
+        raise Failure("the token does not permit it")
+
+
+@contextmanager
+def _reserved(output: Path | None) -> Iterator[None]:
+    """Create the file for a secret before the token, so that the secret cannot get lost."""
+    if output is not None:
+        try:
+            output.touch(0o600, exist_ok=False)
+        except OSError as error:
+            raise Failure(f"{sentence(error)}; no token was created") from None
+    try:
+        yield
+    except Exception:
+        if output is not None:
+            output.unlink()
+        raise
+
+
+def _show_token(token: Token, output: Path | None, via: Local) -> None:
+    if output is not None:
+        output.write_text(f"{token.secret}\n", encoding="utf-8")
+        token = evolve_unchecked(token, secret=f"(in {output})")
+    via.show(attrs.asdict(token), f"accessor  {token.accessor}", f"secret    {token.secret}")
+
+
+def _show_rules(resolved: ResolvedToken, via: Local) -> None:
+    rows = [(str(rule), policy.name) for policy in resolved.policies for rule in policy.rules]
+    via.show(
+        [{"rule": rule, "policy": policy} for rule, policy in rows],
+        f"token {resolved.token.accessor} {resolved.token.description}".rstrip(),
+        Table(("rule", "policy"), rows),
+        "Where no rule matches, the agents' default_policy decides.",
+    )
+
+
+async def _change(client: catalog.Catalog, command: AccessCommand) -> None:
+    (await client.ask(ChangeAccess(command))).result()  # raises a refusal

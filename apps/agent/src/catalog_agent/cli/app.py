@@ -1,0 +1,116 @@
+"""The list of all commands, and how one of them is parsed and run."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+import trio
+from cyclopts import App, CycloptsError, Parameter
+
+from catalog.errors import CatalogError, NoLeader
+from catalog_agent.exit_status import DONE, USAGE, Failure, sentence
+from quorumkit.errors import first_error
+
+MODULES: Final = {
+    "serve": ("agent",),
+    "queries": ("members", "nodes", "info", "datacenters", "lookup", "rtt"),
+    "registering": ("services", "maint"),
+    "watch": ("watch",),
+    "keys": ("kv",),
+    "sessions": ("session",),
+    "lock": ("lock",),
+    "monitoring": ("history", "top"),
+    "operating": ("operator", "snapshot", "event", "keyring"),
+    "housekeeping": ("leave", "force_leave", "join", "metrics", "reload"),
+    "access": ("acl",),
+    "import_consul": ("import_consul",),
+    "offline": ("demo", "tls", "keygen", "validate", "completion", "version"),
+}
+"""The functions and groups of commands in each module. A module is imported when it is needed."""
+
+EPILOGUE: Final = """\
+Examples:
+```
+catalog demo                        see a cluster lose its leader and recover
+catalog agent --dev                 one server, in memory, to try things out
+catalog kv put greeting hello       write a key
+catalog watch web                   follow the instances of a service
+catalog lock nightly ./nightly.sh   run a program while holding a lock
+```
+Exit status: 0 success; 1 the command failed; 2 wrong usage; 3 the agent could not start; 4 no agent
+answers; 5 the lock was not free in time; 6 the lock was lost; 129, 130, 143 interrupted (SIGHUP,
+SIGINT, SIGTERM).
+"""
+
+
+def run(words: Sequence[str]) -> int:
+    """Run a command line; return its exit status, or raise `Failure`."""
+    if words[:1] == ["lock"]:
+        from catalog_agent.cli.lock import with_delimiter  # noqa: PLC0415 - as in MODULES
+
+        words = with_delimiter(words)
+    elif words[:1] == ["agent"]:
+        from catalog_agent.cli.memory import tune_collector  # noqa: PLC0415 - as in MODULES
+
+        tune_collector()  # collections would take a fifteenth of the time of the agent's imports
+    app = build_app(*words[:1])
+    names, apps, rest = app.parse_commands(list(words))
+    where = f"{' '.join(names)}: " if names else ""
+    advice = f"see {' '.join(('catalog', *names))} --help"
+    if not rest and apps[-1].default_command is None:
+        raise Failure(f"{where}a command is missing; {advice}", USAGE)
+    try:
+        command, bound, _ = app.parse_args(list(words), print_error=False, exit_on_error=False)
+    except CycloptsError as error:
+        raise Failure(f"{where}{sentence(error).rstrip('., ')}; {advice}", USAGE) from None
+    try:
+        return _call(command, bound)
+    except Failure as failure:
+        raise Failure(f"{where}{failure}", failure.status) from None
+
+
+def build_app(command: str = "") -> App:
+    """Return a parser for at least this command; by default for all, which takes longer."""
+    known = {name.replace("_", "-"): f"{m}:{name}" for m in MODULES for name in MODULES[m]}
+    app = App(
+        name="catalog",
+        help="Run and query the agents of a service registry.",
+        help_epilogue="" if command in known else EPILOGUE,
+        version=version_line,
+        version_flags=() if command in known else "--version",
+        default_parameter=Parameter(negative=(), show_default=lambda value: value or None),
+    )
+    for name, place in known.items():
+        app.command(f"catalog_agent.cli.{place}", name=name)
+    if command not in known:
+        app.resolved_commands()  # the help shows their docstrings
+    return app
+
+
+def version_line() -> str:
+    """Return the name and version of this program."""
+    from importlib.metadata import version  # noqa: PLC0415 - slow import
+
+    return f"catalog (quorumkit) {version('quorumkit')}"
+
+
+def _call(command: Callable[..., Any], bound: inspect.BoundArguments) -> int:
+    """Call a command, in trio if it is async, and turn expected errors into `Failure`."""
+    call = partial(command, *bound.args, **bound.kwargs)
+    try:
+        status: int | None = trio.run(call) if inspect.iscoroutinefunction(command) else call()
+    except Exception as problem:
+        error = first_error(problem)
+        if isinstance(error, Failure | BrokenPipeError):
+            raise error from None
+        if not isinstance(error, CatalogError | OSError | ValueError | TypeError | ImportError):
+            raise
+        text = sentence(error)
+        can_be_stale = "stale" in bound.signature.parameters and "stale" not in bound.arguments
+        if isinstance(error, NoLeader) and can_be_stale:
+            text = f"{text.removesuffix('; nothing was written')}; --stale needs no leader"
+        raise Failure(text) from None
+    return DONE if status is None else status

@@ -1,0 +1,275 @@
+"""The agent's configuration file (TOML). docs/settings.md lists the settings.
+
+Unknown names and values of the wrong type are errors.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+from difflib import get_close_matches
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final, get_args
+
+from attrs import NOTHING, Attribute, asdict, field, fields, frozen
+
+import quorum
+import rumor
+from catalog.config import JOIN_SECONDS, UNIX
+from catalog.config.access import AccessConfig
+from catalog.config.addresses import parse_address
+from catalog.config.agent import RAFT, AgentConfig
+from catalog.config.autopilot import AutopilotConfig
+from catalog.errors import ConfigError
+from catalog.features.services.checks import Check, GrpcCheck, HttpCheck, Status
+from catalog.features.services.values import Service, ServiceAddress, Weights
+from catalog_agent.dns.settings import DnsSettings
+from catalog_agent.http import HTTP_MODULES
+from catalog_agent.http.settings import HttpSettings
+from quorumkit.addresses import is_srv_name
+
+LOG_LEVELS: Final = ("debug", "info", "warning", "error")
+CHECKS: Final = {kind.KIND: kind for kind in get_args(Check)}
+TABLES: Final[Mapping[str, Any]] = {
+    "acl": AccessConfig(),
+    "autopilot": AutopilotConfig(),
+    "raft": RAFT,
+    "gossip": rumor.Config(),
+    "gossip_wan": rumor.Config.wan(),
+    "dns_settings": DnsSettings(),
+    "http_settings": HttpSettings(),
+}
+"""The defaults of each table."""
+FILE: Final = "the file"
+TYPES: Final[Mapping[str, tuple[tuple[type, ...], str]]] = {
+    "bool": ((bool,), "true or false"),
+    "int": ((int,), "a whole number"),
+    "float": ((int, float), "a number, without quotes or a unit"),
+    "str": ((str,), "a text in quotes"),
+    "Path": ((str,), "a path in quotes"),
+    "tuple[str, ...]": ((list,), "a list in brackets"),
+    "Mapping[str, str]": ((dict,), "a table"),
+}
+"""For a field's annotation, the TOML values that fit it and their description."""
+CONSUL_NAMES: Final = {
+    "node_name": "name",
+    "node_meta": "meta",
+    "bind_addr": "bind",
+    "advertise_addr": "advertise",
+    "client_addr": "http",
+    "start_join": "join",
+    "ca_file": "tls_ca",
+    "cert_file": "tls_cert",
+    "key_file": "tls_key",
+}
+RELOADED: Final = ("log_level", "services", "service_tokens")
+"""The settings that a reload applies."""
+
+
+@frozen
+class Settings:
+    """The contents of a configuration file."""
+
+    config: AgentConfig
+    services: tuple[Service, ...] = ()
+    """The services to register when the agent starts."""
+    service_tokens: Mapping[str, str] = field(factory=dict, kw_only=True, repr=False, hash=False)
+    """The `token` of each `[[service]]` that has one, by service ID."""
+    log_level: str = field(default="info")
+    """`debug`, `info`, `warning` or `error`."""
+    log_json: bool = False
+    """Log one JSON object per line instead of text."""
+    http: str | None = None
+    """`host:port` or `unix://PATH` for Consul's HTTP API, usually `127.0.0.1:8500`."""
+    https: str | None = field(default=None, kw_only=True)
+    """`host:port` for the HTTP API with TLS; `[http_settings]` names the certificates."""
+    ui: bool = field(default=False, kw_only=True)
+    """Serve the web page at `/ui/` of the HTTP API."""
+    dns: str | None = None
+    """`host:port` for DNS (UDP and TCP), usually `127.0.0.1:8600`."""
+    dns_settings: DnsSettings = field(factory=DnsSettings)
+    http_settings: HttpSettings = field(factory=HttpSettings)
+
+    @log_level.validator
+    def _check_log_level(self, _: object, value: object) -> None:
+        if value not in LOG_LEVELS:
+            raise ConfigError(f"log_level must be one of {', '.join(LOG_LEVELS)}, not {value!r}")
+
+    def __attrs_post_init__(self) -> None:
+        if self.ui and not (self.http or self.https):
+            raise ConfigError('ui needs an address for HTTP, such as http = "127.0.0.1:8500"')
+        if bool(self.https) != bool(self.http_settings.tls_cert):
+            raise ConfigError(
+                "https belongs together with tls_cert and tls_key in [http_settings]: set all "
+                "three; the address in http never uses TLS"
+            )
+        for name, bind in (("http", self.http), ("https", self.https), ("dns", self.dns)):
+            if bind and not (name == "http" and str(bind).startswith(UNIX)):
+                parse_address(str(bind), what=name)
+        ids = [service.id for service in self.services]
+        for twice in (one for one in ids if ids.count(one) > 1):
+            raise ConfigError(f"two services have the id {twice!r}: give one of them another id")
+
+    def missing_extras(self) -> list[str]:
+        """Return the extras of quorumkit that these settings need, and that are not installed."""
+        config = self.config
+        checks = {type(check) for service in self.services for check in service.checks}
+        has_srv_name = any(map(is_srv_name, (*config.join, *config.retry_join_wan)))
+        needs = [
+            ("checks", ["httpx"], HttpCheck in checks),
+            ("checks", ["httpx", "h2"], GrpcCheck in checks),
+            ("dns", ["dns"], self.dns or has_srv_name),
+            ("encryption", ["cryptography"], config.encrypt or config.encrypt_wan),
+            ("http", HTTP_MODULES, self.http or self.https),
+        ]
+        return sorted(
+            {extra for extra, modules, used in needs if used and not all(map(find_spec, modules))}
+        )
+
+    def fixed(self, other: Settings) -> tuple[str, ...]:
+        """Return the names of the changed settings that need a restart."""
+        mine, theirs = self.config, other.config
+        names = [
+            one.name
+            for one in fields(AgentConfig)
+            if getattr(mine, one.name) != getattr(theirs, one.name)
+        ]
+        own = [
+            one.name
+            for one in fields(Settings)
+            if one.name not in ("config", *RELOADED)
+            and getattr(self, one.name) != getattr(other, one.name)
+        ]
+        return (*names, *own)
+
+
+OWN: Final = tuple(
+    one.name for one in fields(Settings) if one.name not in ("config", "services", "service_tokens")
+)
+"""The names in the file that are not fields of `AgentConfig`."""
+TOP_LEVEL: Final = {*OWN, "service", *(one.name for one in fields(AgentConfig))}
+
+
+def load_settings(path: Path) -> Settings:
+    """Read a configuration file.
+
+    Raises:
+        ConfigError: the file is unreadable or invalid.
+
+    """
+    try:
+        return parse_settings(path.read_text(encoding="utf-8"))
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:  # includes ConfigError, TOMLDecodeError and UnicodeDecodeError
+        raise ConfigError(f"{path}: {error}") from error
+
+
+def load_services(path: Path) -> tuple[Service, ...]:
+    """Read a file that contains only `[[service]]` tables.
+
+    Raises:
+        ConfigError: the file is unreadable or invalid.
+
+    """
+    try:
+        table = tomllib.loads(path.read_text(encoding="utf-8"))
+        services = tuple(_service(one) for one in _tables(table.pop("service", []), "service"))
+        if table or not services:
+            raise ConfigError("write one [[service]] or more, and nothing else")
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+    except ValueError as error:  # as in load_settings
+        raise ConfigError(f"{path}: {error}") from error
+    return services
+
+
+def parse_settings(text: str) -> Settings:
+    """Read the text of a configuration file; raise `ValueError` if it is invalid."""
+    table = tomllib.loads(text)
+    for name, usual in TABLES.items():
+        if name in table:
+            table[name] = _changed(usual, table[name], f"[{name}]")
+    rest = {name: table.pop(name) for name in OWN if name in table}
+    tables = _tables(table.pop("service", []), "service")
+    tokens = [str(one.pop("token", "")) for one in tables]
+    services = tuple(map(_service, tables))
+    rest["service_tokens"] = {
+        one.id: token for one, token in zip(services, tokens, strict=True) if token
+    }
+    config = _made(AgentConfig, {"retry_join": JOIN_SECONDS, **table}, FILE)
+    settings: Settings = _made(Settings, {"config": config, "services": services, **rest}, FILE)
+    return settings
+
+
+def change_rules(rules: AutopilotConfig, text: str) -> AutopilotConfig:
+    """Apply lines of `[autopilot]` to the rules; raise `ValueError` if they are invalid."""
+    changed: AutopilotConfig = _changed(rules, tomllib.loads(text), "[autopilot]")
+    return changed
+
+
+def _service(table: dict[str, Any]) -> Service:
+    checks = [_check(one) for one in _tables(table.pop("check", []), "service.check")]
+    if "weights" in table:
+        table["weights"] = _made(Weights, table["weights"], "weights")
+    if isinstance(addresses := table.get("tagged_addresses"), dict):
+        addresses |= {tag: _made(ServiceAddress, one, tag) for tag, one in addresses.items()}
+    service: Service = _made(Service, {**table, "checks": checks}, "[[service]]")
+    return service
+
+
+def _check(table: dict[str, Any]) -> Check:
+    kind = CHECKS.get(str(table.pop("type", "")))
+    if kind is None:
+        raise ConfigError(f"[[service.check]]: type must be one of {', '.join(CHECKS)}")
+    if "status" in table:
+        table["status"] = Status(table["status"])
+    check: Check = _made(kind, table, "[[service.check]]")
+    return check
+
+
+def _tables(value: object, name: str) -> list[dict[str, Any]]:
+    if not isinstance(value, list) or not all(isinstance(one, dict) for one in value):
+        raise ConfigError(f"write [[{name}]] for each, not {name} = ...")
+    return value
+
+
+def _changed(value: Any, table: object, where: str) -> Any:
+    """Return a copy of a value, with the fields from a table replaced."""
+    return _made(type(value), table, where, asdict(value, recurse=False))
+
+
+def _made(kind: Any, table: object, where: str, defaults: dict[str, Any] | None = None) -> Any:
+    """Build a value from a table; a table's keys are the value's fields."""
+    if not isinstance(table, dict):
+        raise ConfigError(f"{where} must be a table")
+    names = {one.name for one in fields(kind) if one.init}
+    if unknown := sorted(table.keys() - names):
+        advice = _advice(unknown[0], TOP_LEVEL if where == FILE else names)
+        raise ConfigError(f"{where} has no setting {unknown[0]!r}; {advice}")
+    for one in fields(kind):
+        if one.name in table:
+            _check_type(one, table[one.name], where)
+        elif one.default is NOTHING and not defaults:
+            raise ConfigError(f"{where} lacks the setting {one.name!r}")
+    try:
+        return kind(**(defaults or {}) | table)
+    except (TypeError, ValueError, quorum.ConfigError, rumor.ConfigError) as error:
+        raise ConfigError(f"{where}: {error}") from error
+
+
+def _advice(unknown: str, names: set[str]) -> str:
+    """Return what to write instead of an unknown name."""
+    listing = f"there are: {', '.join(sorted(names))}"
+    if unknown in TOP_LEVEL:
+        return f"if it is meant for the agent, move it above the first [table]; {listing}"
+    similar = get_close_matches(CONSUL_NAMES.get(unknown, unknown), names, n=1)
+    return f"did you mean {similar[0]!r}?" if similar else listing
+
+
+def _check_type(setting: Attribute[Any], value: object, where: str) -> None:
+    kinds, description = TYPES.get(str(setting.type).removesuffix(" | None"), ((), ""))
+    if kinds and type(value) not in kinds:
+        hint = " (seconds); addresses belong in join" if setting.name == "retry_join" else ""
+        raise ConfigError(f"{where}: {setting.name} must be {description}{hint}")

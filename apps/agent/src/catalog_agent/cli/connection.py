@@ -1,0 +1,181 @@
+"""The flags with which a command finds its agent, and the connection to it.
+
+Flags come first, then environment variables, then the agent's own configuration file. Only four
+settings of that file are read: checking all of them would slow down every command.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import tomllib
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+from attrs import evolve, frozen
+from cyclopts import Parameter
+
+import catalog
+from catalog.cluster.requests import Info
+from catalog.config import DEFAULT_AGENT
+from catalog_agent.cli.output import Table, print_json, print_text
+from catalog_agent.cli.parameters import Address
+from catalog_agent.exit_status import NO_AGENT, USAGE, Failure, sentence
+from quorumkit.errors import first_error
+
+AGENT_VARIABLE: Final = "CATALOG_AGENT"
+CONFIG_VARIABLE: Final = "CATALOG_CONFIG"
+TOKEN_VARIABLE: Final = "CATALOG_TOKEN"  # noqa: S105 - the name of a variable
+DIRECTORY = Path("/etc/catalog")
+LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - nothing listens here
+ANONYMOUS_HINT: Final = (
+    "catalog: this cluster has access control, so the result may be incomplete without a token: "
+    "use --token-file or CATALOG_TOKEN_FILE\n"
+)
+
+
+@Parameter(name="*", group="Connection")
+@frozen(kw_only=True)
+class Local:
+    """The flags of a command that concerns one agent.
+
+    Args:
+        agent: The agent's address. Default: $CATALOG_AGENT, else that in its configuration file,
+            else 127.0.0.1:8300.
+        config: Take the address and the TLS files from this configuration file of an agent.
+            Default: $CATALOG_CONFIG, else the one in /etc/catalog.
+        tls_ca: The TLS authority, as PEM. Default: $CATALOG_TLS_CA.
+        tls_cert: The TLS certificate, as PEM. Default: $CATALOG_TLS_CERT.
+        tls_key: The TLS private key, as PEM. Default: $CATALOG_TLS_KEY.
+        token_file: Read the access token from this file. Default: $CATALOG_TOKEN_FILE, or the
+            token itself in $CATALOG_TOKEN.
+        json: Print JSON, for scripts.
+
+    """
+
+    agent: Address | None = None
+    config: Path | None = None
+    tls_ca: Path | None = None
+    tls_cert: Path | None = None
+    tls_key: Path | None = None
+    token_file: Path | None = None
+    json: bool = False
+
+    @asynccontextmanager
+    async def connect(self, *, filtered: bool = False) -> AsyncIterator[catalog.Catalog]:
+        """Connect to the agent until the block ends; raise `Failure` if that is not possible.
+
+        Args:
+            filtered: access control may leave out parts of the result without an error, so a user
+                without a token gets a hint.
+
+        """
+        found = self.located()
+        assert found.agent is not None
+        async with AsyncExitStack() as stack:
+            try:
+                token = found.token()
+                opening = catalog.connect(found.agent, trust=found.trust(), token=token)
+                client = await stack.enter_async_context(opening)
+            except* (catalog.CatalogError, OSError, ValueError) as errors:
+                raise _not_connected(first_error(errors), found.agent) from None
+            if filtered and not token and (await client.ask(Info())).needs_token:
+                sys.stderr.write(ANONYMOUS_HINT)
+            yield self._scoped(client)
+
+    def show(self, value: object, *text: str | Table) -> None:
+        """Print a result: the value with `--json`, else the lines and tables."""
+        if self.json:
+            print_json(value)
+        else:
+            print_text(*text)
+
+    def located(self) -> Local:
+        """Return these flags, completed from the environment and the agent's configuration file."""
+        agent = self.agent or (None if self.config else os.environ.get(AGENT_VARIABLE))
+        path = self.config or os.environ.get(CONFIG_VARIABLE)
+        settings = _read(Path(path)) if path else {} if agent else _installed()
+        host, _, port = str(settings.get("bind", DEFAULT_AGENT)).rpartition(":")
+        files: dict[str, Any] = {}
+        for name in ("tls_ca", "tls_cert", "tls_key", "token_file"):
+            given = getattr(self, name) or os.environ.get(f"CATALOG_{name.upper()}")
+            if file := given or settings.get(name):
+                files[name] = Path(str(file))
+        return evolve(self, agent=agent or f"{LOOPBACK.get(host, host)}:{port}", **files)
+
+    def token(self) -> str:
+        """Return the access token. It is never an argument, which other users could see."""
+        if self.token_file is None:
+            return os.environ.get(TOKEN_VARIABLE, "")
+        return self.token_file.read_text(encoding="utf-8").strip()
+
+    def trust(self) -> catalog.Trust | None:
+        """Return the TLS files, if there are any."""
+        if self.tls_ca and self.tls_cert and self.tls_key:
+            return catalog.Trust(self.tls_ca, self.tls_cert, self.tls_key)
+        if self.tls_ca or self.tls_cert or self.tls_key:
+            raise catalog.ConfigError("--tls-ca, --tls-cert and --tls-key belong together")
+        return None
+
+    def _scoped(self, client: catalog.Catalog) -> catalog.Catalog:
+        return client
+
+
+@Parameter(name="*", group="Connection")
+@frozen(kw_only=True)
+class Anywhere(Local):
+    """The flags of a command that any data centre can answer.
+
+    Args:
+        dc: The data centre to ask. Default: the agent's.
+
+    """
+
+    dc: str = ""
+
+    def _scoped(self, client: catalog.Catalog) -> catalog.Catalog:
+        return client.at(self.dc) if self.dc else client
+
+
+LOCAL: Final = Local()
+ANYWHERE: Final = Anywhere()
+"""The defaults of these parameters."""
+
+
+def _not_connected(error: BaseException, agent: str) -> Failure:
+    """Distinguish wrong flags, an agent that is not running, and one that refuses connections."""
+    if not isinstance(error, catalog.NoServers):
+        return Failure(sentence(error), USAGE)
+    cause = error.__cause__
+    if cause is None or isinstance(cause, OSError | trio.TooSlowError):
+        text = f"no agent answers at {agent}; start it, or choose another with --config or --agent"
+        return Failure(text, NO_AGENT)
+    why = str(cause) or "it does not accept this certificate; its log has the reason"
+    return Failure(f"cannot connect to the agent at {agent}: {why}", NO_AGENT)
+
+
+def _installed() -> dict[str, Any]:
+    """Return the settings of the only agent in `DIRECTORY`; empty if there is none."""
+    files = {path: _read(path) for path in sorted(DIRECTORY.glob("*.toml"))}
+    agents = [path for path, settings in files.items() if "name" in settings]
+    if len(agents) > 1:
+        raise Failure(
+            f"{DIRECTORY} configures several agents ({', '.join(one.name for one in agents)}): "
+            f"choose one with --config FILE or {CONFIG_VARIABLE}",
+            USAGE,
+        )
+    return files[agents[0]] if agents else {}
+
+
+def _read(path: Path) -> dict[str, Any]:
+    try:
+        return tomllib.loads(path.read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        why = error.strerror if isinstance(error, OSError) else sentence(error)
+        raise Failure(
+            f"cannot read the agent's address from {path}: {why}; correct that, or use --agent",
+            USAGE,
+        ) from None

@@ -1,0 +1,358 @@
+"""Reads a running Consul through its HTTP API, as items for `catalog import-consul`."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from base64 import b64decode
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NamedTuple, TypeAlias
+from urllib.parse import quote
+
+import httpx
+from attrs import frozen
+
+from catalog import Applied, Command, Query, Request, Transaction, Write, evolve_unchecked
+from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
+from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
+from catalog.features.acl.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
+from catalog.features.kv.commands import PutKey
+from catalog.features.kv.queries import Get
+from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
+from catalog.features.services.queries import GetNode
+from catalog.features.services.values import NodeView
+from catalog_agent.exit_status import USAGE, Failure, sentence
+from catalog_agent.features.queries.requests import GetQuery
+from catalog_agent.features.queries.table import SetQuery
+from catalog_agent.http.acl_json import identities_of, links_of, seconds_of
+from catalog_agent.http.bodies import Fields
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.from_json import check_state_of, node_of, query_of, service_of
+
+Json: TypeAlias = dict[str, Any]
+
+ITEMS_MAX: Final = 64
+"""Items that are read and copied together; the size of a transaction in Consul."""
+TIMEOUT_SECONDS: Final = 60.0
+CONFIG_KINDS: Final = (
+    "proxy-defaults",
+    "service-defaults",
+    "service-resolver",
+    "service-router",
+    "service-splitter",
+)
+UNSUPPORTED: Final = {
+    "session/list": ("sessions", "their clients must create new ones"),
+    "acl/auth-methods": ("auth methods", "there are no logins here"),
+    "connect/intentions": ("intentions", "there is no service mesh here"),
+    **{f"config/{kind}": (kind, "there is no service mesh here") for kind in CONFIG_KINDS},
+}
+"""The lists that are only counted, by path, each with its name and the reason."""
+ADVICE: Final = (
+    "give a token with the policy global-management in --consul-token-file or CONSUL_HTTP_TOKEN"
+)
+
+
+@frozen
+class Item:
+    """Something that Consul has, with the requests that write it and read it here."""
+
+    kind: str
+    name: str
+    writes: Sequence[Request[Applied]]
+    read: Query[Any]
+    matches: Callable[[Any], bool]
+    """Returns whether the result of `read` is what Consul has."""
+
+
+Make: TypeAlias = Callable[[Json], Awaitable[Item | None]]
+"""Returns the item for a row; `None`: it is not copied."""
+
+
+class Omission(NamedTuple):
+    """Something that is not copied."""
+
+    kind: str
+    name: str
+    why: str
+
+
+class ErrorStatus(Failure):
+    """Consul has answered with an error."""
+
+    def __init__(self, response: httpx.Response) -> None:
+        advice = f"; {ADVICE}" if response.status_code == httpx.codes.FORBIDDEN else ""
+        super().__init__(
+            f"Consul answers {response.url.path} with status {response.status_code}: "
+            f"{response.text.strip()[:200]}{advice}"
+        )
+        self.response = response
+
+
+class Consul:
+    """A running Consul; made by `open_consul`."""
+
+    def __init__(self, http: httpx.AsyncClient) -> None:
+        self._http = http
+        self._has_access_control = False
+        self.progress: dict[str, tuple[int, int]] = {}
+        """For each kind that has been listed, the number of rows that were read, and of all."""
+        self.omitted: list[Omission] = []
+        """What cannot be copied, as the documentation says."""
+        self.failures: list[Omission] = []
+        """What should have been copied, and was not."""
+
+    def omit(self, kind: str, name: str, why: str) -> None:
+        """Add to `omitted`."""
+        self.omitted.append(Omission(kind, name, why))
+
+    def fail(self, kind: str, name: str, why: str) -> None:
+        """Add to `failures`."""
+        self.failures.append(Omission(kind, name, why))
+
+    async def check_token(self) -> None:
+        """Raise `Failure` for a token from which Consul might hide data, which it does silently."""
+        try:
+            token = await self._ask("acl/token/self")
+        except ErrorStatus as error:
+            if "ACL support disabled" in error.response.text:
+                return
+            raise
+        self._has_access_control = True
+        if _manages(token):
+            return
+        roles = [await self._ask(f"acl/role/{one['ID']}") for one in token.get("Roles") or ()]
+        if not any(map(_manages, roles)):
+            raise Failure(f"Consul may hide data from this token; {ADVICE}")
+
+    async def items(self, datacenter: str) -> AsyncIterator[list[Item]]:
+        """Yield all items for a data centre, in portions; none needs one of a later portion."""
+        checks: dict[str, list[Json]] = {}
+        for check in await self._ask("health/state/any"):
+            checks.setdefault(check["Node"], []).append(check)
+        kinds: list[tuple[str, str, str, Make]] = [
+            ("policies", "acl/policies", "Name", self._policy),
+            ("roles", "acl/roles", "Name", self._role),
+            ("tokens", "acl/tokens", "AccessorID", self._token),
+            ("nodes", "catalog/nodes", "Node", partial(self._node, datacenter, checks)),
+            ("queries", "query", "ID", self._query),
+        ]
+        for kind, path, label, make in kinds:
+            if path.startswith("acl/") and not self._has_access_control:
+                continue
+            for rows in self._portions(kind, await self._ask(path) or []):
+                if items := await self._convert(kind, rows, label, make):
+                    yield items
+        for keys in self._portions("keys", await self._ask("kv/?keys") or []):
+            if items := await self._convert("keys", await self._values(keys), "Key", self._key):
+                yield items
+        for path, (kind, why) in UNSUPPORTED.items():
+            with suppress(ErrorStatus):  # the feature is disabled
+                if rows := await self._ask(path):
+                    self.omit(kind, f"all {len(rows)}", why)
+
+    def _portions(self, kind: str, rows: list[Any]) -> Iterator[list[Any]]:
+        self.progress[kind] = 0, len(rows)
+        for at in range(0, len(rows), ITEMS_MAX):
+            self.progress[kind] = min(at + ITEMS_MAX, len(rows)), len(rows)
+            yield rows[at : at + ITEMS_MAX]
+
+    async def _convert(self, kind: str, rows: list[Json], label: str, make: Make) -> list[Item]:
+        """Return the items for rows; `label` is the field that names a row which is invalid."""
+        items = []
+        for row in rows:
+            try:
+                if item := await make(row):
+                    items.append(item)
+            except (HttpError, ValueError) as error:
+                self.fail(kind, row[label], sentence(error))
+        return items
+
+    async def _ask(self, path: str, body: object = None) -> Any:
+        """Return Consul's answer; `None`: there is no such thing."""
+        where = self._http.base_url
+        try:
+            response = await self._http.request("PUT" if body else "GET", f"/v1/{path}", json=body)
+        except (httpx.HTTPError, ssl.SSLError) as error:
+            raise Failure(
+                f"Consul does not answer at {where}: {_reason(error)}; check --from, and for TLS "
+                f"use https:// with --consul-ca, --consul-cert and --consul-key"
+            ) from None
+        if response.status_code == httpx.codes.NOT_FOUND and path != "acl/token/self":
+            return None
+        if not response.is_success:
+            raise ErrorStatus(response)
+        try:
+            return response.json()
+        except ValueError:
+            raise Failure(f"{where} is not the HTTP API of Consul; check --from") from None
+
+    async def _values(self, keys: list[str]) -> list[Json]:
+        """Return keys with their values, without those that were deleted since the listing."""
+        while keys:
+            try:
+                found = await self._ask("txn", [{"KV": {"Verb": "get", "Key": k}} for k in keys])
+            except ErrorStatus as error:
+                if error.response.status_code != httpx.codes.CONFLICT:
+                    raise
+                for one in reversed(error.response.json()["Errors"]):
+                    key = keys.pop(one["OpIndex"])
+                    if "\N{REPLACEMENT CHARACTER}" in key:  # Consul lists invalid bytes so
+                        self.fail("keys", key, "its name is not UTF-8; rename it in Consul")
+                    else:
+                        self.omit("keys", key, one["What"])
+            else:
+                return [one["KV"] for one in found["Results"]]
+        return []
+
+    # Rows as items; see `Make`.
+
+    async def _key(self, row: Json) -> Item:
+        put = PutKey(row["Key"], b64decode(row["Value"] or ""), flags=row["Flags"])
+        if row.get("Session"):
+            self.omit("locks", put.key, "the key is copied without its holder")
+
+        def matches(found: Any) -> bool:
+            return found is not None and (found.value, found.flags) == (put.value, put.flags)
+
+        return Item("keys", put.key, [Write(put)], Get(put.key), matches)
+
+    async def _policy(self, listed: Json) -> Item | None:
+        if listed["ID"] in BUILT_IN or not (row := await self._ask(f"acl/policy/{listed['ID']}")):
+            return None
+        new = Policy(
+            row["ID"], row["Name"], row["Rules"], row["Description"], row.get("Datacenters") or ()
+        )
+        write = ChangeAccess(SetPolicy(new))
+        return Item("policies", new.name, [write], Policies(new.id), partial(_is_among, new))
+
+    async def _role(self, row: Json) -> Item:
+        fields = Fields.of(row, "role")
+        policies, identities = links_of(fields, "Policies"), identities_of(fields)
+        new = AccessRole(row["ID"], row["Name"], row["Description"], policies, identities)
+        write = ChangeAccess(SetRole(new))
+        return Item("roles", new.name, [write], Roles(new.id), partial(_is_among, new))
+
+    async def _token(self, listed: Json) -> Item | None:
+        name = f"{listed['AccessorID']} ({listed['Description']})".strip()
+        if listed.get("Legacy") and not listed.get("Policies"):
+            self.fail("tokens", name, "it is a legacy token; give it policies in Consul")
+            return None
+        if not (row := await self._ask(f"acl/token/{listed['AccessorID']}")):
+            return None
+        fields = Fields.of(row, "token")
+        new = Token(
+            row["AccessorID"],
+            row["SecretID"],
+            row["Description"],
+            links_of(fields, "Policies"),
+            links_of(fields, "Roles"),
+            identities_of(fields),
+            local=row["Local"],
+            expires=seconds_of(row["ExpirationTime"]) if row.get("ExpirationTime") else None,
+            created=max(seconds_of(row["CreateTime"]), 0.0),
+        )
+        write = ChangeAccess(SetToken(new))
+        return Item("tokens", name, [write], Tokens(new.accessor), partial(_is_among, new))
+
+    async def _node(self, datacenter: str, checks: dict[str, list[Json]], row: Json) -> Item | None:
+        """Return an external node with its services and checks."""
+        name = row["Node"]
+        if any(one["CheckID"] == "serfHealth" for one in checks.get(name, ())):
+            self.omit("nodes", name, "it has an agent; register its services with the new agent")
+            return None
+        if not (found := await self._ask(f"catalog/node/{quote(name, safe='')}")):
+            return None
+        # A service is written together with its checks, or else it would be passing for a moment.
+        node = node_of(Fields.of(row, "node"), name, datacenter=datacenter)
+        groups: dict[str, list[Command[Any]]] = {"": [RegisterNode(node)]}
+        for one in (found["Services"] or {}).values():
+            described = one if one.get("Kind") else one | {"Proxy": None}  # it is never empty
+            service = service_of(Fields.of(described, "service"))
+            groups[service.id] = [RegisterService(name, service, keep_checks=True)]
+        for one in checks.get(name, ()):
+            if one["ServiceID"] in groups:
+                state = check_state_of(Fields.of(one, "check"), name)
+                groups[one["ServiceID"]].append(RegisterCheck(name, state, one["ServiceID"]))
+        writes = [Write(Transaction(group)) for group in groups.values()]
+        commands = [one for group in groups.values() for one in group]
+        return Item("nodes", name, writes, GetNode(name), partial(_has_all, commands))
+
+    async def _query(self, row: Json) -> Item | None:
+        name = row["Name"] or row["ID"]
+        if row["Session"] or row["Service"].get("Connect"):
+            self.omit("queries", name, "it needs a session or the service mesh")
+            return None
+        new = query_of(row["ID"], Fields.of(row, "query"))
+        write = Write(SetQuery(new))
+        return Item("queries", name, [write], GetQuery(new.id), lambda one: _is_among(new, [one]))
+
+
+def _reason(error: BaseException) -> str:
+    """Return the first text among an error and its causes; httpx has none for errors of TLS."""
+    cause = error.__cause__ or error.__context__
+    return str(error) or (_reason(cause) if cause else type(error).__name__)
+
+
+def _manages(row: Json) -> bool:
+    """Return whether a token or a role has the policy that permits everything."""
+    return any(one["ID"] == MANAGEMENT_ID for one in row.get("Policies") or ())
+
+
+def _is_among(wanted: object, rows: Sequence[Any]) -> bool:
+    """Return whether one of the rows is equal to a value, apart from its indexes."""
+    return any(evolve_unchecked(r, create_index=0, modify_index=0) == wanted for r in rows if r)
+
+
+def _has_all(commands: list[Command[Any]], view: NodeView | None) -> bool:
+    """Return whether a node has all that these commands register."""
+    if view is None:
+        return False
+    services = {one.service.id: one.service for one in view.instances}
+    checks = {("", one.id): one for one in view.checks}
+    checks |= {(of.service.id, one.id): one for of in view.instances for one in of.checks}
+
+    def has(command: Command[Any]) -> bool:
+        match command:
+            case RegisterService(service=service):
+                return services.get(service.id) == service
+            case RegisterCheck(check=check, service_id=service_id):
+                return checks.get((service_id, check.id)) == check
+            case _:
+                return command == RegisterNode(view.node)
+
+    return all(map(has, commands))
+
+
+def _token(file: Path | None) -> str:
+    """Return Consul's token. It is never an argument, which other users could see."""
+    return (file.read_text("utf-8") if file else os.environ.get("CONSUL_HTTP_TOKEN", "")).strip()
+
+
+@asynccontextmanager
+async def open_consul(
+    address: str, token_file: Path | None, ca: Path | None, cert: Path | None, key: Path | None
+) -> AsyncIterator[Consul]:
+    """Connect to Consul, and check its token; raise `Failure` if that is not possible."""
+    url = address if "://" in address else f"{'https' if ca or cert else 'http'}://{address}"
+    try:
+        trust = ssl.create_default_context(cafile=ca)
+        if cert:
+            trust.load_cert_chain(cert, key)
+        http = httpx.AsyncClient(
+            base_url=url,
+            headers={"X-Consul-Token": _token(token_file)},
+            verify=trust,
+            timeout=TIMEOUT_SECONDS,
+            trust_env=False,  # no proxy may see the secrets
+        )
+    except (OSError, httpx.InvalidURL) as error:
+        text = f"Consul's address, token file or TLS files are not usable: {error}"
+        raise Failure(text, USAGE) from None
+    async with http:
+        consul = Consul(http)
+        await consul.check_token()
+        yield consul

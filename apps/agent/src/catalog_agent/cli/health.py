@@ -1,0 +1,124 @@
+"""`catalog operator health`: whether the next server can be stopped safely."""
+
+from __future__ import annotations
+
+import sys
+
+import attrs
+import trio
+
+import catalog
+from catalog.cluster.operator import Health, HealthReport, ServerHealth
+from catalog.cluster.requests import Info
+from catalog.config import SERVERS_MAX
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.output import Table, yes_or_no
+from catalog_agent.cli.parameters import Index, Seconds, Stale, consistency
+from catalog_agent.exit_status import USAGE, Failure, sentence
+from quorumkit.errors import first_error
+
+PAUSE_SECONDS = 0.5
+"""Time between two attempts with `--wait`."""
+
+
+async def health(
+    *,
+    tolerance: Index | None = None,
+    wait: Seconds = 0.0,
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Show the health of the servers; the status is 0 if it is safe to stop one of them.
+
+    Args:
+        tolerance: The number of voters that must be able to fail without stopping writes.
+            Default: as many as when all servers vote.
+        wait: Try for this long until the status is 0, also while the agent starts.
+
+    """
+    deadline, last = trio.current_time() + wait, ""
+    while True:
+        try:
+            report, problem = await _check(via, Health(consistency(stale=stale)), tolerance)
+        except (Failure, catalog.CatalogError, ExceptionGroup) as errors:
+            error = first_error(errors)
+            if not _may_pass(error) or trio.current_time() >= deadline:
+                raise
+            problem = sentence(error).partition("; start it")[0]
+        else:
+            if not problem or trio.current_time() >= deadline:
+                break
+        if problem != last:
+            sys.stderr.write(f"waiting: {problem}\n")
+        last = problem
+        await trio.sleep(PAUSE_SECONDS)
+    _show(report, tolerance, via)
+    if problem:
+        raise Failure(problem)
+
+
+def _may_pass(error: BaseException) -> bool:
+    """Return whether waiting can help."""
+    if isinstance(error, Failure):
+        return error.status != USAGE
+    return isinstance(error, catalog.CatalogError) and not isinstance(
+        error, catalog.PermissionDenied
+    )
+
+
+async def _check(via: Anywhere, request: Health, tolerance: int | None) -> tuple[HealthReport, str]:
+    async with via.connect() as client:
+        info = await client.ask(Info())
+        report = await client.ask(request)
+    problem = problem_of(report, tolerance)
+    if info.agent is catalog.Role.SERVER and info.name not in [one.name for one in report.servers]:
+        problem = problem or f"{info.name} has not joined yet"
+    return report, problem
+
+
+def problem_of(report: HealthReport, tolerance: int | None) -> str:
+    """Return why no server should be stopped now; empty if there is no such reason."""
+    servers = report.servers
+    unhealthy = ", ".join(one.name for one in servers if not one.healthy)
+    joining = [one.name for one in servers if not one.voter]
+    if report.conflicting:
+        names = ", ".join(report.conflicting)
+        return f"conflict: servers of another Raft cluster are here ({names}); let them leave"
+    if report.failure_tolerance < 0:
+        return f"no majority of the voters is healthy; unhealthy: {unhealthy}"
+    if not any(one.leader for one in servers):
+        return "there is no leader"
+    if not report.healthy:
+        return f"not all servers are healthy; unhealthy: {unhealthy}"
+    if tolerance is None and joining and len(servers) - len(joining) < SERVERS_MAX:
+        return f"not voting yet: {', '.join(joining)}"
+    if report.failure_tolerance < (report.tolerance_expected if tolerance is None else tolerance):
+        return "too few servers vote: add servers, or accept this with a lower --tolerance"
+    return ""
+
+
+def _show(report: HealthReport, tolerance: int | None, via: Anywhere) -> None:
+    rows = [
+        (
+            one.name,
+            one.standing,
+            "other cluster" if one.name in report.conflicting else _role(one),
+            yes_or_no(one.healthy),
+            f"{one.stable:.0f} s" if one.stable else "-",
+            "-" if one.contact is None else f"{one.contact:.3f} s",
+            "-" if one.last_index is None else one.last_index,
+        )
+        for one in report.servers
+    ]
+    wanted = report.tolerance_expected if tolerance is None else tolerance
+    via.show(
+        attrs.asdict(report),
+        Table(("name", "gossip", "role", "healthy", "for", "contact", "index"), rows),
+        f"voters that may fail: {max(0, report.failure_tolerance)}, expected: {wanted}",
+    )
+
+
+def _role(one: ServerHealth) -> str:
+    if one.leader:
+        return "leader"
+    return "voter" if one.voter else "learner" if one.learner else "waits to join"

@@ -1,0 +1,54 @@
+"""Commands for one agent: leave, force-leave, join, metrics and reload."""
+
+from __future__ import annotations
+
+import sys
+
+from catalog.cluster.requests import ForceLeave, JoinGossip, Leave, Metrics, Reload
+from catalog.wan.requests import ForceLeaveWan, JoinWan
+from catalog_agent.cli.connection import LOCAL, Local
+from catalog_agent.cli.output import print_text, say
+from catalog_agent.cli.parameters import Seeds
+
+
+async def leave(*, via: Local = LOCAL) -> None:
+    """Make the agent leave the cluster and exit."""
+    async with via.connect() as client:
+        await client.ask(Leave())
+    say(f"the agent at {via.located().agent} has left")
+
+
+async def force_leave(node: str, /, *, wan: bool = False, via: Local = LOCAL) -> None:
+    """Remove a failed agent from the cluster.
+
+    Args:
+        wan: Remove a server of any data centre; NODE is then node.datacenter.
+
+    """
+    async with via.connect() as client:
+        await client.ask((ForceLeaveWan if wan else ForceLeave)(node))
+    say(f"{node} is marked as left")
+
+
+async def join(addresses: Seeds, /, *, wan: bool = False, via: Local = LOCAL) -> None:
+    """Make the agent join other agents.
+
+    Args:
+        wan: Join servers of other data centres, at their --bind-wan.
+
+    """
+    async with via.connect() as client:
+        count = await client.ask((JoinWan if wan else JoinGossip)(addresses))
+    say(f"{count} of {len(addresses)} answered")
+
+
+async def metrics(*, via: Local = LOCAL) -> None:
+    """Print the agent's metrics in Prometheus' format."""
+    async with via.connect() as client:
+        sys.stdout.write(await client.ask(Metrics()))
+
+
+async def reload(*, via: Local = LOCAL) -> None:
+    """Reload the agent's configuration file and certificates."""
+    async with via.connect() as client:
+        print_text(*await client.ask(Reload()))

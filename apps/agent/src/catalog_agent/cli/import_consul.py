@@ -1,0 +1,146 @@
+"""`catalog import-consul`: copies the data of a running Consul into this registry.
+
+Each item is compared with the registry, written if it differs, and then read again. So an import
+can be repeated, and continues where an earlier one stopped.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import trio
+from attrs import Factory, define
+from cyclopts import Parameter
+
+import catalog
+from catalog.cluster.requests import Info
+from catalog.errors import AccessDisabled
+from catalog_agent.cli.connection import LOCAL, Local
+from catalog_agent.cli.output import Table
+from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
+from quorumkit.errors import first_error
+
+if TYPE_CHECKING:
+    from catalog_agent.cli.consul import Consul, Item
+
+PROGRESS_SECONDS: Final = 2.0
+
+
+async def import_consul(
+    *,
+    source: Annotated[str, Parameter(name="--from", metavar="ADDRESS")],
+    dry_run: bool = False,
+    consul_token_file: Annotated[Path | None, Parameter(env_var="CONSUL_HTTP_TOKEN_FILE")] = None,
+    consul_ca: Annotated[Path | None, Parameter(env_var="CONSUL_CACERT")] = None,
+    consul_cert: Annotated[Path | None, Parameter(env_var="CONSUL_CLIENT_CERT")] = None,
+    consul_key: Annotated[Path | None, Parameter(env_var="CONSUL_CLIENT_KEY")] = None,
+    via: Local = LOCAL,
+) -> int:
+    """Copy keys, external services, prepared queries, policies, roles and tokens from Consul.
+
+    It changes nothing in Consul, deletes nothing here, and can be repeated.
+
+    Args:
+        source: Consul's HTTP API: HOST:PORT, or https://HOST:PORT.
+        dry_run: Only report what would be copied.
+        consul_token_file: Read Consul's management token from this file. Default: the token
+            itself in $CONSUL_HTTP_TOKEN.
+        consul_ca: The authority of Consul's certificate, as PEM.
+        consul_cert: A client certificate for Consul, as PEM.
+        consul_key: Its private key, as PEM.
+
+    """
+    try:
+        from catalog_agent.cli.consul import open_consul  # noqa: PLC0415 - extras
+    except ModuleNotFoundError as error:
+        raise Failure(f"it needs {error.name}: pip install 'quorumkit[agent]'") from None
+    opening = open_consul(source, consul_token_file, consul_ca, consul_cert, consul_key)
+    async with opening as consul, via.connect() as client:
+        copy = Copy(client, consul, dry_run=dry_run)
+        try:
+            await copy.run()
+        except* (catalog.CatalogError, Failure) as errors:
+            raise Failure(
+                f"{sentence(first_error(errors))}; the import is incomplete, and can be repeated"
+            ) from None
+    copy.show(via)
+    return FAILED if consul.failures else DONE
+
+
+@define
+class Copy:
+    """One run of the import."""
+
+    _client: catalog.Catalog
+    _consul: Consul
+    _dry_run: bool
+    _changed: Counter[str] = Factory(Counter)
+    _unchanged: Counter[str] = Factory(Counter)
+    """The numbers of items by kind."""
+
+    async def run(self) -> None:
+        """Copy all items, and report the progress on standard error."""
+        due = 0.0
+        async for items in self._consul.items((await self._client.ask(Info())).datacenter):
+            async with trio.open_nursery() as nursery:
+                for item in items:
+                    nursery.start_soon(self._copy, item)
+            kind = items[0].kind
+            done, total = self._consul.progress[kind]
+            if done == total or trio.current_time() >= due:
+                sys.stderr.write(f"{kind}: {done} of {total} examined\n")
+                due = trio.current_time() + PROGRESS_SECONDS
+
+    async def _copy(self, item: Item) -> None:
+        try:
+            if await self._has(item):
+                self._unchanged[item.kind] += 1
+            elif self._dry_run or await self._write(item):
+                self._changed[item.kind] += 1
+        except (AccessDisabled, catalog.Refused, ValueError) as error:
+            self._consul.fail(item.kind, item.name, sentence(error))
+
+    async def _has(self, item: Item) -> bool:
+        return item.matches(await self._client.read(item.read))
+
+    async def _write(self, item: Item) -> bool:
+        """Write an item and verify it; return whether the registry has it now."""
+        for request in item.writes:
+            applied = await self._client.ask(request)
+            if item.kind == "tokens" and applied.refusal == catalog.Refusal.ID_TAKEN:
+                self._consul.omit(item.kind, item.name, "another token here has the same secret")
+                return False
+            applied.result()
+        if not await self._has(item):
+            raise ValueError("it was written, but reads differently; does another program write?")
+        return True
+
+    def show(self, via: Local) -> None:
+        """Print the numbers of items, and all that was not copied."""
+        consul = self._consul
+        verb = "to copy" if self._dry_run else "copied"
+        counts = [(kind, self._changed[kind], self._unchanged[kind]) for kind in consul.progress]
+        omitted, failures = sorted(consul.omitted), sorted(consul.failures)
+        if self._dry_run:
+            verdict = "This was a dry run: nothing was written."
+        elif failures:
+            verdict = "The import is incomplete: correct what failed, and repeat it."
+        else:
+            verdict = "All copies were read again, and are equal to Consul's data."
+        value = {
+            "dry_run": self._dry_run,
+            "copied": {kind: changed for kind, changed, _ in counts},
+            "unchanged": {kind: unchanged for kind, _, unchanged in counts},
+            "omitted": [one._asdict() for one in omitted],
+            "failed": [one._asdict() for one in failures],
+        }
+        via.show(
+            value,
+            Table(("kind", verb, "unchanged"), counts),
+            *(f"Not copied: {kind}, {name}: {why}" for kind, name, why in omitted),
+            *(f"Failed: {kind}, {name}: {why}" for kind, name, why in failures),
+            verdict,
+        )

@@ -1,0 +1,237 @@
+"""`catalog kv get | put | delete | list | export | import`."""
+
+from __future__ import annotations
+
+import json
+import sys
+from base64 import b64decode, b64encode
+from pathlib import Path
+from typing import Any
+
+from cyclopts import App
+
+import catalog
+from catalog import Command, Write
+from catalog.features.kv.commands import Acquire, PutKey, Release
+from catalog.features.kv.queries import Keys
+from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
+from catalog_agent.cli import plain
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.output import Table, print_json
+from catalog_agent.cli.parameters import Index, Input, Stale, at_most_one, consistency
+from catalog_agent.exit_status import USAGE, Failure
+
+IMPORT_KEYS_MAX = 64
+"""Keys that are imported in one transaction."""
+IMPORT_BYTES_MAX = VALUE_BYTES_MAX
+"""Size of the values in one transaction, so that it fits into one log entry."""
+DETAILS = ("key", "bytes", "flags", "created", "modified", "locks", "session")
+
+kv = App(name="kv", help="Read and write keys.")
+
+
+@kv.command
+async def get(
+    key: str,
+    /,
+    *,
+    recurse: bool = False,
+    detailed: bool = False,
+    base64: bool = False,
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Print the value of a key.
+
+    Args:
+        recurse: Print all keys that begin with KEY, with their values.
+        detailed: Print flags, indexes and holder.
+        base64: Print values as base64.
+
+    """
+    async with via.connect(filtered=recurse) as client:
+        if recurse:
+            items = await client.items(key, consistency=consistency(stale=stale))
+            lines = [f"{one.key}:{_text(one.value, base64=base64)}" for one in items]
+            via.show(
+                list(map(plain.key_value, items)), *([_details(*items)] if detailed else lines)
+            )
+            return
+        found = await client.get(key, consistency=consistency(stale=stale))
+    if found is None:
+        raise Failure(f"there is no key {key!r}")
+    if via.json or detailed or base64:
+        text = _details(found) if detailed else _text(found.value, base64=True)
+        via.show(plain.key_value(found), text)
+    else:  # the raw bytes, followed by a newline on a terminal
+        sys.stdout.buffer.write(found.value + (b"\n" if sys.stdout.isatty() else b""))
+        sys.stdout.buffer.flush()
+
+
+@kv.command(name="list")
+async def list_keys(
+    prefix: str = "", /, *, separator: str = "", stale: Stale = False, via: Anywhere = ANYWHERE
+) -> None:
+    """List the keys that begin with a prefix.
+
+    Args:
+        separator: List keys only up to this text, such as /.
+
+    """
+    request = Keys(prefix, separator=separator, consistency=consistency(stale=stale))
+    async with via.connect(filtered=True) as client:
+        found = (await client.ask(request)).value
+    via.show(list(found), *found)
+
+
+@kv.command
+async def put(
+    key: str,
+    value: Input,
+    /,
+    *,
+    base64: bool = False,
+    flags: Index = 0,
+    cas: Index | None = None,
+    acquire: str | None = None,
+    release: str | None = None,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Write a key.
+
+    Args:
+        value: '@FILE' reads it from a file, '-' from standard input.
+        base64: The value is base64.
+        flags: A number that is stored with the value.
+        cas: Write only if the key was last changed at this index; 0: only if it does not exist.
+        acquire: Write with this session, and lock the key.
+        release: Write with this session, and unlock the key.
+
+    """
+    at_most_one(cas=cas, acquire=acquire, release=release)
+    content = _content(value, base64=base64)
+    if acquire:
+        command: Command[Any] = Acquire(key, content, acquire, flags=flags)
+    elif release:
+        command = Release(key, content, release, flags=flags)
+    else:
+        command = PutKey(key, content, flags=flags, cas=cas)
+    async with via.connect() as client:
+        applied = await client.ask(Write(command))
+    if not applied.ok:
+        raise catalog.Refused(applied)
+    via.show({"key": key, "index": applied.index}, f"{key} written at index {applied.index}")
+
+
+@kv.command
+async def delete(
+    key: str, /, *, recurse: bool = False, cas: Index | None = None, via: Anywhere = ANYWHERE
+) -> None:
+    """Delete a key; a missing key is not an error.
+
+    Args:
+        recurse: Delete all keys that begin with KEY.
+        cas: Delete only if the key was last changed at this index.
+
+    """
+    at_most_one(cas=cas, recurse=recurse)
+    async with via.connect() as client:
+        index = await client.delete(key, cas=cas, recurse=recurse)
+    text = f"{key}{'...' if recurse else ''} deleted at index {index}"
+    via.show({"key": key, "index": index}, text)
+
+
+@kv.command
+async def export(prefix: str = "", /, *, stale: Stale = False, via: Anywhere = ANYWHERE) -> None:
+    """Print keys with their values as JSON, for `kv import`."""
+    async with via.connect(filtered=True) as client:
+        items = await client.items(prefix, consistency=consistency(stale=stale))
+    print_json(
+        [
+            {"key": one.key, "flags": one.flags, "value": _text(one.value, base64=True)}
+            for one in items
+        ]
+    )
+
+
+@kv.command(name="import")
+async def import_keys(file: Input, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Import keys from `catalog kv export` or `consul kv export`.
+
+    Args:
+        file: '-' reads standard input.
+
+    """
+    entries, written = _entries(file), 0
+    async with via.connect() as client:
+        for some in _portions(entries):
+            try:
+                await client.transact(some)
+            except catalog.CatalogError as error:
+                raise Failure(
+                    f"{written} of {len(entries)} keys were written, then: {error}; it does no "
+                    f"harm to import them all again"
+                ) from None
+            written += len(some)
+    via.show({"written": written}, f"{written} keys written")
+
+
+def _details(*items: KeyValue) -> Table:
+    def row(one: KeyValue) -> tuple[object, ...]:
+        indexes = (one.create_index, one.modify_index, one.lock_index)
+        return (one.key, len(one.value), one.flags, *indexes, one.session or "-")
+
+    return Table(DETAILS, [row(one) for one in items])
+
+
+def _text(value: bytes, *, base64: bool) -> str:
+    return b64encode(value).decode() if base64 else value.decode(errors="backslashreplace")
+
+
+def _content(value: str, *, base64: bool) -> bytes:
+    """Return the value to write."""
+    data = (
+        _read(value.removeprefix("@")) if value == "-" or value.startswith("@") else value.encode()
+    )
+    if not base64:
+        return data
+    try:
+        return b64decode(b"".join(data.split()), validate=True)
+    except ValueError:
+        raise Failure("with --base64 the value must be base64", USAGE) from None
+
+
+def _read(file: str) -> bytes:
+    try:
+        return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    except OSError as error:
+        raise Failure(f"{file} cannot be read: {error.strerror}", USAGE) from None
+
+
+def _entries(file: str) -> list[PutKey]:
+    """Return the keys that a file of `export` holds."""
+    data = _read(file)
+    try:
+        found: list[dict[str, Any]] = json.loads(data)
+        return [
+            PutKey(one["key"], b64decode(one["value"], validate=True), flags=one.get("flags", 0))
+            for one in found
+        ]
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
+        raise Failure(
+            f"{file} is not what `catalog kv export` prints ({error!r:.100}); nothing was written",
+            USAGE,
+        ) from None
+
+
+def _portions(entries: list[PutKey]) -> list[list[PutKey]]:
+    """Cut a list so that each part fits into one log entry."""
+    portions: list[list[PutKey]] = []
+    size = 0
+    for entry in entries:
+        size += len(entry.value)
+        if not portions or len(portions[-1]) == IMPORT_KEYS_MAX or size > IMPORT_BYTES_MAX:
+            portions.append([])
+            size = len(entry.value)
+        portions[-1].append(entry)
+    return portions

@@ -1,0 +1,178 @@
+"""`catalog lock KEY PROGRAM`: a program that runs only while this command holds a lock.
+
+The program is the leader of a process group of its own, so that it can be ended with all that it
+has started. It is ended when the lock is lost, and when this command receives a signal; the lock is
+released only after it has ended.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+import subprocess
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from math import inf
+from typing import Final
+
+import trio
+
+import catalog
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.parameters import Count, Delay, Seconds
+from catalog_agent.exit_status import (
+    LOST,
+    NO_PROGRAM,
+    NOT_STARTABLE,
+    TAKEN,
+    USAGE,
+    Failure,
+)
+from quorumkit.errors import first_error
+from quorumkit.system import RELOAD_SIGNALS, STOP_SIGNALS, end_process_group
+
+END_SECONDS: Final = 5.0
+"""The time between SIGTERM and SIGKILL. It is shorter than the default lock-delay."""
+SIGNALS: Final = (*STOP_SIGNALS, *RELOAD_SIGNALS)
+FIRST_SECONDS: Final = 2.0
+"""The shortest timeout: enough to create a session and make one attempt."""
+SWITCHES: Final = ("--pass-stdin", "--json", "--help", "-h")
+"""The flags of this command that take no value."""
+
+
+async def lock(
+    key: str,
+    /,
+    *program: str,
+    slots: Count = 1,
+    timeout: Delay | None = None,  # noqa: ASYNC109 - a flag
+    ttl: Seconds = 15.0,
+    value: str = "",
+    pass_stdin: bool = False,
+    via: Anywhere = ANYWHERE,
+) -> int:
+    """Run a program while holding a lock.
+
+    Write flags before KEY. The program runs without a shell, with CATALOG_LOCK_KEY,
+    CATALOG_LOCK_SESSION and CATALOG_LOCK_TOKEN in its environment. The token is a fencing token: it
+    grows with each holder, so the protected resource can refuse an earlier holder.
+
+    The lock is released when the program exits. If the lock is lost, or at SIGINT, SIGTERM or
+    SIGHUP, the program and its children get SIGTERM, and SIGKILL five seconds later. The exit
+    status is the program's (128 + N after signal N), or 5: the lock was not free in time, 6: the
+    lock was lost, 126: the program cannot be started, 127: it was not found.
+
+    For example: catalog lock --slots 3 crawlers ./crawl.sh
+
+    Args:
+        program: The program with its arguments.
+        slots: Allow this many holders at a time.
+        timeout: How long to wait for the lock; 0: only if it is free now. Default: for ever.
+        ttl: The lock is lost after this time without contact.
+        value: The key's value. Default: host and process.
+        pass_stdin: Pass standard input to the program.
+
+    """
+    _check(program)
+    content = (value or f"{socket.gethostname()} {os.getpid()}").encode()
+    async with via.connect() as client:
+        if slots == 1:
+            place = client.lock(key, content, ttl=ttl)
+        else:
+            place = client.semaphore(key, slots, content, ttl=ttl)
+        status = await _until_signal(partial(_hold, place, program, timeout, pass_stdin=pass_stdin))
+    if status is None:
+        raise Failure(f"{key!r} was not free within {timeout:g} s; nothing was run", TAKEN)
+    return status
+
+
+def with_delimiter(words: Sequence[str]) -> Sequence[str]:
+    """Put `--` after the KEY of a command line, so that the program's flags are left alone."""
+    at = 1
+    while at < len(words) and words[at].startswith("-") and words[at] != "--":
+        at += 1 if words[at] in SWITCHES or "=" in words[at] else 2
+    if at >= len(words) or "--" in words[at : at + 2]:
+        return words
+    return [*words[: at + 1], "--", *words[at + 1 :]]
+
+
+def _check(program: Sequence[str]) -> None:
+    if not program:
+        raise Failure("name the program to run; see catalog lock --help", USAGE)
+    if program[0].startswith("-"):
+        raise Failure(f"{program[0]} is not a program; write flags before KEY", USAGE)
+    if shutil.which(program[0]) is None:
+        raise Failure(f"there is no program {program[0]!r}; nothing was locked", NO_PROGRAM)
+
+
+async def _until_signal(work: Callable[[], Awaitable[int | None]]) -> int | None:
+    """Return the status of the work, or 128 + N if signal N cancelled it."""
+    status: list[int | None] = []
+
+    async def handle_signals(everything: trio.CancelScope) -> None:
+        async for number in signals:
+            status.append(128 + number)
+            everything.cancel()
+
+    with trio.open_signal_receiver(*SIGNALS) as signals:
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(handle_signals, nursery.cancel_scope)
+                status.append(await work())
+                nursery.cancel_scope.cancel()
+        except* catalog.SessionLost as errors:
+            raise Failure(f"{first_error(errors)}; the program was ended", LOST) from None
+    return status[0]
+
+
+async def _hold(
+    place: AbstractAsyncContextManager[catalog.Held],
+    program: Sequence[str],
+    wait_seconds: float | None,
+    *,
+    pass_stdin: bool,
+) -> int | None:
+    """Run the program while holding the lock; return `None` if the lock was not free in time."""
+    seconds = inf if wait_seconds is None else max(wait_seconds, FIRST_SECONDS)
+    with trio.move_on_after(seconds) as limit:
+        async with place as held:
+            limit.deadline = inf
+            environment = {
+                "CATALOG_LOCK_KEY": held.key,
+                "CATALOG_LOCK_SESSION": held.token.session,
+                "CATALOG_LOCK_TOKEN": str(held.token.lock_index),
+            }
+            return await _run(program, environment, pass_stdin=pass_stdin)
+    return None
+
+
+async def _run(line: Sequence[str], environment: Mapping[str, str], *, pass_stdin: bool) -> int:
+    """Run a program to its end, or until cancelled; return its status."""
+    try:
+        process = await trio.lowlevel.open_process(
+            line,
+            stdin=None if pass_stdin else subprocess.DEVNULL,
+            env={**os.environ, **environment},
+            process_group=0,
+        )
+    except OSError as error:
+        text = f"{line[0]} cannot be started: {error.strerror}"
+        raise Failure(text, NOT_STARTABLE) from None
+    try:
+        status = await process.wait()
+    finally:
+        if process.returncode is None:
+            await _end(process)
+    return status if status >= 0 else 128 - status
+
+
+async def _end(process: trio.Process) -> None:
+    """Stop a program's process group with SIGTERM, then with SIGKILL."""
+    with trio.CancelScope(shield=True):
+        end_process_group(process.pid, force=False)
+        with trio.move_on_after(END_SECONDS):
+            await process.wait()
+        end_process_group(process.pid, force=True)
+        await process.wait()

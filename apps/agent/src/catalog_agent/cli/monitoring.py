@@ -1,0 +1,169 @@
+"""`catalog history` and `catalog top`: the data of the web page in a terminal."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import time
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import trio
+
+import catalog
+from catalog.limits import CONTROL
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.output import Table, say, say_coloured, table
+from catalog_agent.cli.parameters import Count, Stale, consistency
+from catalog_agent.exit_status import Failure
+from catalog_agent.features.history.requests import History, InstancesAt, Overview
+from catalog_agent.features.history.values import HistoryKind
+from catalog_agent.monitoring import load_overview, parse_time, to_json
+
+PAUSE_SECONDS: Final = 0.25
+WAIT_SECONDS: Final = 2.0
+"""The shortest and the longest time between two screens."""
+ENTER, LEAVE, CLEAR = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l", "\x1b[H\x1b[J"
+"""Switch to the terminal's alternate screen and back; clear it."""
+
+
+async def history(
+    search: str = "",
+    /,
+    *,
+    kind: HistoryKind | None = None,
+    service: str = "",
+    node: str = "",
+    limit: Count = 100,
+    at: str = "",
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """List recent changes with time, cause and origin.
+
+    Args:
+        search: List only events with this text.
+        kind: List only events of this kind.
+        service: List only events of this service.
+        node: List only events of this node.
+        limit: The number of the latest events to list.
+        at: List the instances at this time instead, such as 2026-03-01T14:02:10.
+
+    """
+    if at and (search or kind or node):
+        raise Failure("--at lists instances, which only --service selects")
+    mode = consistency(stale=stale)
+    async with via.connect(filtered=True) as client:
+        if at:
+            reply = await client.ask(InstancesAt(parse_time(at), service, consistency=mode))
+            found, columns = (
+                to_json(reply.value),
+                ("service", "id", "node", "address", "port", "status"),
+            )
+            via.show(found, Table(columns, _cells(found, *columns)))
+            return
+        request = History(
+            kind=kind, service=service, node=node, search=search, limit=limit, consistency=mode
+        )
+        events = to_json((await client.ask(request)).value)
+    rows = [_event(one, "%F %T") for one in events[::-1]]
+    via.show(events, Table(("time", "origin", "event"), rows))
+
+
+async def top(*, once: bool = False, via: Anywhere = ANYWHERE) -> None:
+    """Show the cluster, its services and its history, live.
+
+    Args:
+        once: Print it once, which is the default without a terminal.
+
+    """
+    async with via.connect(filtered=True) as client:
+        overview = await load_overview(client, Overview())
+        if via.json or once or not sys.stdout.isatty():
+            via.show(overview, *screen(overview))
+            return
+        try:
+            say(ENTER)
+            await _follow(client, overview)
+        finally:
+            say(LEAVE)
+
+
+async def _follow(client: catalog.Catalog, overview: dict[str, Any]) -> None:
+    notice = ""
+    while True:
+        columns, rows = shutil.get_terminal_size()
+        lines = [*screen(overview, rows - 2), notice or "Ctrl-C quits."]
+        sys.stdout.write(CLEAR)
+        say_coloured(fitted(line, columns) for line in lines)
+        await trio.sleep(PAUSE_SECONDS)
+        try:
+            with trio.fail_after(3 * WAIT_SECONDS):
+                overview = await load_overview(client, Overview(overview["version"], WAIT_SECONDS))
+            notice = ""
+        except (catalog.CatalogError, trio.TooSlowError) as error:
+            notice = f"OUTDATED: {str(error) or 'no agent answers'}"
+
+
+def screen(overview: dict[str, Any], rows_max: int = sys.maxsize) -> list[str]:
+    """Return the lines of `catalog top`; the longest tables are cut until they fit."""
+    servers = {one["name"]: one for one in overview["servers"]}
+    nodes = [one | servers.get(one["name"], {}) for one in overview["nodes"]]
+    nodes.sort(key=lambda one: (one["status"] == "passing", one["name"] not in servers))
+    problems = [(one["status"], _sentence(one)) for one in overview["problems"]]
+    tables = [
+        table(("STATUS", "PROBLEM"), problems or [("passing", "none")]),
+        table(
+            ("NODE", "ADDRESS", "HEALTH", "ROLE", "TERM", "LAG"),
+            _cells(nodes, "name", "endpoint", "health", "role", "term", "lag"),
+        ),
+        table(
+            ("SERVICE", "PASSING", "WARNING", "CRITICAL", "TAGS"),
+            _cells(overview["services"], "name", "passing", "warning", "critical", "tags"),
+        ),
+        table(("TIME", "ORIGIN", "EVENT"), (_event(one, "%T") for one in overview["events"])),
+    ]
+    height = min(rows_max, max(map(len, tables)))
+    while height > 3 and sum(min(len(one), height) + 1 for one in tables) >= rows_max:
+        height -= 1
+    leader = f"leader {overview['leader']}" if overview["leader"] else "NO LEADER"
+    raft = "no servers" if overview["serverless"] else f"{leader}, term {overview['term']}"
+    if (tolerance := overview["failure_tolerance"]) is not None:
+        raft += f", servers that may still fail: {tolerance}"
+    now = _local(overview["time_ms"], "%T")
+    lines = [f"{overview['datacenter']} at {now}: {raft}"]
+    for one in tables:
+        cut = [*one[: height - 1], f"... and {len(one) - height + 1} more"]
+        lines += ["", *(one if len(one) <= height else cut)]
+    return lines
+
+
+def fitted(line: str, columns: int) -> str:
+    """Return a line that fits the terminal; a longer one ends after a whole word, with dots."""
+    if len(line) <= columns:
+        return line
+    words = line[: columns - 3].rpartition(" ")[0].rstrip()
+    return f"{words} ..." if words else line[:columns]
+
+
+def _event(event: dict[str, Any], pattern: str) -> Sequence[str]:
+    return _local(event["time_ms"], pattern), event["origin"], _sentence(event)
+
+
+def _local(time_ms: int, pattern: str) -> str:
+    return time.strftime(pattern, time.localtime(time_ms / 1000))
+
+
+def _sentence(one: dict[str, Any]) -> str:
+    return _cell(f"{one['text']}: {one['cause']}" if one["cause"] else one["text"])
+
+
+def _cells(rows: Iterable[dict[str, Any]], *names: str) -> list[list[str]]:
+    return [[_cell(row.get(name)) for name in names] for row in rows]
+
+
+def _cell(value: object) -> str:
+    """Return a value as text, without characters that could control the terminal."""
+    if isinstance(value, list | tuple):
+        value = ",".join(value)
+    return "-" if value in (None, "") else CONTROL.sub("?", str(value))

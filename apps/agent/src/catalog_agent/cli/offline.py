@@ -1,0 +1,160 @@
+"""The commands that need no running agent."""
+
+from __future__ import annotations
+
+import base64
+import secrets
+from pathlib import Path
+from typing import Literal
+
+from cyclopts import App
+
+from catalog.config.tls import ROLE_NAME
+from catalog_agent.cli.app import build_app, version_line
+from catalog_agent.cli.output import say
+from catalog_agent.cli.parameters import Count, Names, Seconds, at_most_one
+from catalog_agent.exit_status import USAGE, Failure
+
+AUTHORITY_DAYS, CERTIFICATE_DAYS = 3650, 365
+
+tls = App(name="tls", help="Create certificates (extra: encryption).")
+
+
+def demo(
+    *,
+    seconds: Seconds = 5.0,
+    servers: Literal[3, 5] = 3,
+    datacenters: Literal[1, 2, 3] = 1,
+    partition: bool = False,
+    stay: bool = False,
+    keep: Path | None = None,
+    json: bool = False,
+) -> int:
+    """Run a cluster of real processes, kill some of them, and check that no data is lost.
+
+    The demo starts three servers and a client agent on free loopback ports. Providers offer an HTTP
+    service, a consumer calls the providers that it finds, and writers write keys. The demo then
+    kills the leader, a provider and the client agent's node, and restarts the old leader from its
+    disk. It checks that no acknowledged write was lost, that the consumer saw each change, and that
+    the restarted server caught up.
+
+    With --datacenters 2 or 3 it starts several clusters with a simulated WAN between them. It kills
+    all providers of the first data centre, so that the consumer fails over to the next one, and
+    restarts them. Then it partitions the WAN. It checks that each data centre kept serving writes
+    and reads, and could read the others' writes afterwards.
+
+    The exit status is 1 if a check fails. The demo leaves no process and no file behind.
+
+    Args:
+        seconds: The time of undisturbed load before the first kill; the rest takes about 20 s.
+        servers: The number of servers in each data centre.
+        datacenters: The number of data centres; with several, the WAN fails.
+        partition: Instead split a cluster without servers, use both sides, and heal it.
+        stay: Keep the cluster and its web page running until Ctrl-C.
+        keep: Keep data directories and logs in this new directory.
+        json: Print nothing but one summary object at the end.
+
+    """
+    from catalog_agent.demo.run import Options, run  # noqa: PLC0415 - slow import
+
+    at_most_one(partition=partition, datacenters=datacenters > 1)
+    return run(
+        Options(
+            seconds=seconds,
+            servers=servers,
+            datacenters=datacenters,
+            partition=partition,
+            json=json,
+            keep=keep,
+            stay=stay,
+        )
+    )
+
+
+@tls.command
+def create(
+    role: Literal["ca", "server", "client", "user"],
+    /,
+    *names: str,
+    directory: Path = Path(),
+    datacenter: str = "dc1",
+    days: Count | None = None,
+    host: Names = (),
+) -> None:
+    """Create a certificate authority, or create or renew certificates that it signs.
+
+    `catalog tls create ca` writes ca.pem and ca.key. `catalog tls create server s1 s2 s3` writes
+    s1.pem, s1.key and so on. The role `client` is for a client agent, and `user` for an application
+    or a person.
+
+    To renew a certificate, repeat its command. An existing key is kept; delete it to get a new one.
+
+    Args:
+        names: The names of agents or users.
+        directory: The directory of all files.
+        datacenter: The data centre in which the certificates are valid.
+        days: The validity. Default: 365, and 3650 for an authority.
+        host: A host name or IP address for HTTPS clients, besides localhost; it may be repeated.
+
+    """
+    from catalog_agent.cli import certificates  # noqa: PLC0415 - an extra
+
+    if (role == "ca") == bool(names):
+        raise Failure("ca takes no NAME, and the other roles need one", USAGE)
+    for name in (*names, *host):
+        if name in ("", "ca") or "/" in name or ROLE_NAME.fullmatch(name):
+            raise Failure(f"{name!r} cannot be used as a name; choose another", USAGE)
+    try:
+        if role == "ca":
+            certificates.create_authority(directory, days or AUTHORITY_DAYS)
+        for name in names:
+            certificates.create_certificate(
+                directory,
+                name,
+                role,
+                datacenter=datacenter,
+                hosts=host,
+                days=days or CERTIFICATE_DAYS,
+            )
+    except OverflowError:
+        raise Failure(f"{days} days end after the last date that can be written") from None
+
+
+def keygen() -> None:
+    """Print a new gossip encryption key."""
+    say(base64.b64encode(secrets.token_bytes(32)).decode())
+
+
+def validate(file: Path, /) -> None:
+    """Check a configuration file, its certificate, and that the extras it needs are installed."""
+    from catalog_agent.cli.config_file import load_settings  # noqa: PLC0415 - slow import
+
+    settings = load_settings(file)
+    if extras := settings.missing_extras():
+        raise Failure(
+            f"{file} needs extras that are not installed: "
+            f"pip install 'quorumkit[{','.join(extras)}]'"
+        )
+    config = settings.config
+    files = [one for one in (config.tls_ca, config.tls_cert, config.tls_key) if one is not None]
+    absent = [str(one) for one in files if not one.exists()]
+    trust = None if absent else config.trust()
+    kind = "a server" if config.server else "a client"
+    say(f"{file} describes {kind}, {config.name}, with {len(settings.services)} services")
+    if trust is not None:
+        say(f"its certificate is valid until {trust.check_own():%Y-%m-%d %H:%M:%S} UTC")
+    if absent:
+        say(f"not checked, because it is not on this machine: {', '.join(absent)}")
+
+
+def completion(shell: Literal["bash", "zsh", "fish", "powershell"], /) -> None:
+    """Print a script that completes this command in a shell.
+
+    For example: catalog completion bash > ~/.local/share/bash-completion/completions/catalog
+    """
+    say(build_app().generate_completion(shell=shell))
+
+
+def version() -> None:
+    """Print the version."""
+    say(version_line())

@@ -1,0 +1,105 @@
+"""The types of arguments and flags that several commands share."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from math import nan
+from typing import Annotated, TypeAlias
+
+from cyclopts import Parameter, Token
+
+import catalog
+from catalog.config import UNIX
+from catalog_agent.exit_status import USAGE, Failure
+from quorumkit.addresses import is_srv_name, parse_address
+
+
+def _one(parse: Callable[[str], object], metavar: str) -> Parameter:
+    """Declare a parameter with one value; `parse` raises `ValueError` for invalid text."""
+    return Parameter(converter=lambda _, tokens: parse(tokens[0].value), metavar=metavar)
+
+
+def _many(parse: Callable[[str], object], metavar: str) -> Parameter:
+    """Declare a flag that may be repeated."""
+
+    def convert(_: type, tokens: Sequence[Token]) -> tuple[object, ...]:
+        return tuple(parse(token.value) for token in tokens)
+
+    return Parameter(converter=convert, metavar=metavar)
+
+
+def _address(text: str) -> str:
+    try:
+        parse_address(text)
+    except ValueError as error:
+        raise ValueError(f"an address must be host:port: {error}") from None
+    return text
+
+
+def _pair(text: str) -> str:
+    if not text.partition("=")[0] or "=" not in text:
+        raise ValueError(f"{text!r} is not KEY=VALUE")
+    return text
+
+
+def _check_no_flag(_: type, text: str) -> None:
+    if re.fullmatch(r"--[a-z][a-z0-9-]*(=.*)?", text):
+        raise ValueError("there is no such flag; pass a value like this on standard input")
+
+
+def _whole_number(least: int) -> Parameter:
+    def parse(text: str) -> int:
+        if not text.isdecimal() or int(text) < least:
+            raise ValueError(f"{text!r} is not a number of {least} or more")
+        return int(text)
+
+    return _one(parse, "N")
+
+
+def duration(most: float = 3600.0, *, zero: bool = False) -> Parameter:
+    """Declare a number of seconds that is positive, or with `zero` not negative."""
+
+    def parse(text: str) -> float:
+        try:
+            value = float(text)
+        except ValueError:
+            value = nan
+        if not (0 < value <= most or (zero and value == 0)):
+            raise ValueError(f"{text!r} is not a number of seconds from 0 to {most:.0f}")
+        return value
+
+    return _one(parse, "SECONDS")
+
+
+Count: TypeAlias = Annotated[int, _whole_number(1)]
+Index: TypeAlias = Annotated[int, _whole_number(0)]
+Seconds: TypeAlias = Annotated[float, duration()]
+Delay: TypeAlias = Annotated[float, duration(zero=True)]
+Address: TypeAlias = Annotated[str, _one(_address, "HOST:PORT")]
+AddressOrSocket: TypeAlias = Annotated[
+    str, _one(lambda text: text if text.startswith(UNIX) else _address(text), "HOST:PORT")
+]
+Addresses: TypeAlias = Annotated[tuple[str, ...], _many(_address, "HOST:PORT")]
+Seeds: TypeAlias = Annotated[
+    tuple[str, ...], _many(lambda text: text if is_srv_name(text) else _address(text), "HOST:PORT")
+]
+Pairs: TypeAlias = Annotated[tuple[str, ...], _many(_pair, "KEY=VALUE")]
+Names: TypeAlias = Annotated[tuple[str, ...], _many(str, "NAME")]
+Input: TypeAlias = Annotated[str, Parameter(allow_leading_hyphen=True, validator=_check_no_flag)]
+"""An argument that may be `-`, for standard input."""
+Stale: TypeAlias = Annotated[
+    bool, Parameter(help="Let any server answer, even without a leader; it may be out of date.")
+]
+
+
+def consistency(*, stale: bool) -> catalog.Consistency:
+    """Return the read mode that `--stale` selects."""
+    return catalog.Consistency.STALE if stale else catalog.Consistency.DEFAULT
+
+
+def at_most_one(**given: object) -> None:
+    """Raise `Failure` if several of these flags have a value other than `None` and `False`."""
+    flags = [f"--{name}" for name, one in given.items() if one is not None and one is not False]
+    if len(flags) > 1:
+        raise Failure(f"{flags[0]} is not allowed with {flags[1]}; use one of them", USAGE)

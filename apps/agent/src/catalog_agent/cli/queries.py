@@ -1,0 +1,183 @@
+"""`catalog members`, `datacenters`, `nodes`, `lookup`, `info` and `rtt`."""
+
+from __future__ import annotations
+
+from math import isfinite
+
+from catalog.cluster.requests import Info, MemberHealth
+from catalog.features.coordinates.table import Coordinates
+from catalog.features.coordinates.values import Coordinate
+from catalog.features.services.checks import Status
+from catalog.features.services.values import CheckState, Instance
+from catalog.wan.requests import Datacenters
+from catalog_agent.cli import plain
+from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
+from catalog_agent.cli.output import Table, yes_or_no
+from catalog_agent.cli.parameters import Stale, consistency
+from catalog_agent.exit_status import Failure
+
+INSTANCE_HEADER = ("id", "node", "address", "status", "replication", "tags")
+OUTPUT_CHARS = 120
+"""Characters of a check's output in a table; `--json` has all of them."""
+
+
+async def members(*, wan: bool = False, via: Anywhere = ANYWHERE) -> None:
+    """List the agents in the gossip pool, with their state.
+
+    Args:
+        wan: List the servers of all data centres instead.
+
+    """
+    async with via.connect(filtered=True) as client:
+        if wan:
+            known = await client.ask(Datacenters())
+            found = tuple(server.member for one in known for server in one.servers)
+        else:
+            found = await client.members()
+    rows = [
+        (one.name, one.address, one.role.value, one.datacenter, one.health.value) for one in found
+    ]
+    header = ("name", "address", "role", "datacenter", "health")
+    via.show([plain.member(one) for one in found], Table(header, rows))
+
+
+async def datacenters(*, via: Local = LOCAL) -> None:
+    """List the data centres, and how far away they are."""
+    async with via.connect() as client:
+        known = await client.ask(Datacenters())
+    values, rows = [], []
+    for one in known:
+        alive = sum(server.member.health is MemberHealth.ALIVE for server in one.servers)
+        count = len(one.servers)
+        rtt_ms = None if one.distance is None else round(one.distance * 1e3, 3)
+        values.append({"name": one.name, "rtt_ms": rtt_ms, "alive": alive, "servers": count})
+        rows.append(
+            (one.name, "-" if rtt_ms is None else f"{rtt_ms:.1f} ms", f"{alive} of {count}")
+        )
+    via.show(values, Table(("datacenter", "round trip", "servers alive"), rows))
+
+
+async def nodes(*, via: Anywhere = ANYWHERE) -> None:
+    """List the nodes of the catalog, with their health and services."""
+    async with via.connect(filtered=True) as client:
+        found = await client.nodes()
+    rows = [
+        (
+            one.node.name,
+            one.node.address,
+            one.node.role.value,
+            one.health.status.value if one.health else "-",
+            " ".join(instance.service.id for instance in one.instances),
+        )
+        for one in found
+    ]
+    header = ("node", "address", "role", "node health", "services")
+    via.show([plain.node(one) for one in found], Table(header, rows))
+
+
+async def lookup(
+    service: str,
+    /,
+    *,
+    all: bool = False,
+    tag: str | None = None,
+    stale: Stale = False,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """List the healthy instances of a service.
+
+    Args:
+        all: List the unhealthy ones too.
+        tag: List only those with this tag.
+
+    """
+    async with via.connect(filtered=True) as client:
+        answer = await client.lookup(
+            service, healthy=not all, tag=tag, consistency=consistency(stale=stale)
+        )
+    value = {
+        "service": answer.name,
+        "index": answer.index,
+        "age_s": round(answer.age, 3),
+        "instances": [plain.instance(one) for one in answer.instances],
+    }
+    if all:
+        rows = [(*instance_row(one), reason(one)) for one in answer.instances]
+        via.show(value, Table((*INSTANCE_HEADER, "reason"), rows, f"no instance of {service}"))
+    else:
+        rows = [instance_row(one) for one in answer.instances]
+        via.show(value, Table(INSTANCE_HEADER, rows, f"no healthy instance of {service}"))
+
+
+async def info(*, via: Anywhere = ANYWHERE) -> None:
+    """Show the agent: role, term, leader, indexes, peers."""
+    async with via.connect() as client:
+        found = await client.info()
+    width, lines = max(map(len, found)), []
+    for name, value in found.items():
+        if isinstance(value, dict):
+            text = ", ".join(f"{key} ({there})" for key, there in value.items()) or "-"
+        elif isinstance(value, bool):
+            text = yes_or_no(value)
+        elif name == "uptime":
+            text = f"{value:.0f} s"
+        else:
+            text = "-" if value in (None, "") else str(value)
+        lines.append(f"{name.replace('_', ' '):<{width}}  {text}")
+    via.show(found, *lines)
+
+
+async def rtt(
+    node: str, other: str = "", /, *, wan: bool = False, via: Anywhere = ANYWHERE
+) -> None:
+    """Estimate the round trip time between two nodes.
+
+    Args:
+        other: Default: the agent's node.
+        wan: Between servers of any data centre, named as NODE.DATACENTER.
+
+    """
+    async with via.connect(filtered=True) as client:
+        agent = await client.ask(Info())
+        if wan:
+            other = other or f"{agent.name}.{agent.datacenter}"
+            known = await client.ask(Datacenters())
+            found = [
+                Coordinate.of(server.member.name, server.coordinate)
+                for one in known
+                for server in one.servers
+                if server.coordinate is not None
+            ]
+            places = {one.node: one for one in found}
+        else:
+            other = other or agent.name
+            places = {one.node: one for one in (await client.ask(Coordinates())).value}
+    for name in (node, other):
+        if name not in places:
+            raise Failure(f"{name!r} has no coordinate: it does not exist, or has just joined")
+    seconds = places[node].distance(places[other])
+    if not isfinite(seconds):
+        raise Failure(f"the coordinates of {node!r} and {other!r} cannot be compared")
+    via.show(
+        {"from": node, "to": other, "rtt_ms": round(seconds * 1e3, 3)},
+        f"{node} to {other}: {seconds * 1e3:.3f} ms, by their coordinates",
+    )
+
+
+def reason(one: Instance) -> str:
+    """Return the outputs of the checks that do not pass, as one line."""
+    states = (*one.checks, *(() if one.node_health is None else (one.node_health,)))
+    bad = [output_line(state) for state in states if state.status is not Status.PASSING]
+    return "; ".join(bad)
+
+
+def output_line(state: CheckState) -> str:
+    """Return the start of a check's output, or the reason for maintenance, as one line."""
+    return " ".join((state.output or state.notes).split())[:OUTPUT_CHARS]
+
+
+def instance_row(one: Instance) -> tuple[str, ...]:
+    """Return an instance as a row under `INSTANCE_HEADER`."""
+    tags = " ".join(one.service.tags)
+    address = f"{one.address}:{one.service.port}" if one.service.port else one.address
+    return (one.service.id, one.node.name, address, one.status.value, one.service.replication, tags)

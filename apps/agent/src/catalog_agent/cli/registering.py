@@ -1,0 +1,167 @@
+"""`catalog services` and `maint`: registration, draining and maintenance mode."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Literal
+
+from cyclopts import App
+
+import catalog
+from catalog.features.local.requests import LocalChecks
+from catalog.features.services.checks import Check, HttpCheck, TcpCheck, TtlCheck
+from catalog.features.services.values import Service
+from catalog_agent.cli.connection import ANYWHERE, LOCAL, Anywhere, Local
+from catalog_agent.cli.output import Table
+from catalog_agent.cli.parameters import Address, Index, Names, Pairs, Seconds, at_most_one
+from catalog_agent.exit_status import USAGE, Failure, sentence
+
+services = App(name="services", help="List the services; register and remove those of the agent.")
+
+
+@services.default
+@services.command(name="list")
+async def list_services(*, via: Anywhere = ANYWHERE) -> None:
+    """List the services with their tags (the default)."""
+    async with via.connect(filtered=True) as client:
+        found = dict(sorted((await client.services()).items()))
+    rows = [(name, " ".join(tags)) for name, tags in found.items()]
+    via.show(found, Table(("service", "tags"), rows, "no services are registered"))
+
+
+@services.command
+async def register(
+    name: str = "",
+    /,
+    *,
+    file: Path | None = None,
+    id: str = "",
+    address: str = "",
+    port: Index = 0,
+    replication: Literal["raft", "gossip"] = "raft",
+    tag: Names = (),
+    meta: Pairs = (),
+    ttl: Seconds | None = None,
+    http: str | None = None,
+    tcp: Address | None = None,
+    interval: Seconds = 10.0,
+    via: Local = LOCAL,
+) -> None:
+    """Register a service with the agent, which checks it and keeps it over restarts.
+
+    For example: catalog services register web --port 8080 --http http://127.0.0.1:8080/health
+
+    Args:
+        file: TOML with [[service]] as in the agent's configuration, instead of the flags.
+        id: The instance's ID. Default: the name.
+        address: The instance's host. Default: the node's.
+        port: The instance's port.
+        replication: raft is consistent; gossip works without servers.
+        tag: A tag; it may be repeated.
+        meta: An item of metadata; it may be repeated.
+        ttl: Add a check that expects heartbeats within this time.
+        http: Add a check that passes while this URL answers 2xx.
+        tcp: Add a check that passes while this address accepts connections.
+        interval: The time between two checks.
+
+    """
+    from catalog_agent.cli.config_file import load_services  # noqa: PLC0415 - slow import
+
+    at_most_one(ttl=ttl, http=http, tcp=tcp)
+    if bool(name) == bool(file):
+        raise Failure("give a name, or --file with the whole definition", USAGE)
+    try:
+        if file is not None:
+            described = load_services(file)
+        else:
+            service = Service(
+                name,
+                id=id or name,
+                address=address,
+                port=port,
+                tags=tag,
+                meta=dict(one.split("=", 1) for one in meta),
+                checks=_checks(ttl, http, tcp, interval),
+                replication=replication,
+            )
+            described = (service,)
+    except (TypeError, ValueError) as error:
+        raise Failure(sentence(error), USAGE) from None
+    async with via.connect() as client:
+        done = [{"id": one.id, "index": await client.register(one)} for one in described]
+    via.show(done, *(f"{one['id']} is registered at index {one['index']}" for one in done))
+
+
+@services.command
+async def deregister(id: str, /, *, via: Local = LOCAL) -> None:
+    """Remove a service from the agent."""
+    async with via.connect() as client:
+        _show_change(via, id, "is deregistered", await client.deregister(id))
+
+
+@services.command
+async def drain(id: str, /, *, via: Local = LOCAL) -> None:
+    """Stop sending new clients to a service."""
+    async with via.connect() as client:
+        _show_change(via, id, "is draining", await client.drain(id))
+
+
+@services.command
+async def undrain(id: str, /, *, via: Local = LOCAL) -> None:
+    """Send new clients to a service again."""
+    async with via.connect() as client:
+        _show_change(via, id, "is no longer draining", await client.drain(id, terminating=False))
+
+
+async def maint(
+    *,
+    enable: bool = False,
+    disable: bool = False,
+    service: str = "",
+    reason: str = "",
+    via: Local = LOCAL,
+) -> None:
+    """Show or set the maintenance mode of the node or a service.
+
+    Args:
+        enable: Start maintenance.
+        disable: End maintenance.
+        service: The ID of a service. Default: the whole node.
+        reason: A text that lookups show.
+
+    """
+    at_most_one(enable=enable, disable=disable)
+    async with via.connect(filtered=True) as client:
+        if not enable and not disable:
+            await _list_maintenance(client, via)
+            return
+        index = await client.maintain(service, enable=enable, reason=reason)
+    text = f"{service or 'the node'} is {'in' if enable else 'out of'} maintenance"
+    via.show(
+        {"service": service, "enabled": enable, "index": index}, f"{text}, as of index {index}"
+    )
+
+
+async def _list_maintenance(client: catalog.Catalog, via: Local) -> None:
+    found = [
+        (one.service.id if one.service else "", one.state.notes)
+        for one in await client.ask(LocalChecks())
+        if one.state.kind == "maintenance"
+    ]
+    rows = [(name or "(the node)", reason) for name, reason in found]
+    via.show(
+        [{"service": name, "reason": reason} for name, reason in found],
+        Table(("service", "reason"), rows, "nothing is in maintenance"),
+    )
+
+
+def _checks(ttl: float | None, http: str | None, tcp: str | None, interval: float) -> list[Check]:
+    if ttl is not None:
+        return [TtlCheck(ttl)]
+    if http is not None:
+        return [HttpCheck(http, interval=interval)]
+    return [] if tcp is None else [TcpCheck(tcp, interval=interval)]
+
+
+def _show_change(via: Local, id: str, what: str, index: int) -> None:
+    via.show({"id": id, "index": index}, f"{id} {what}, as of index {index}")

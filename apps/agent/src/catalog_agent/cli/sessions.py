@@ -1,0 +1,98 @@
+"""`catalog session create | list | info | renew | destroy`."""
+
+from __future__ import annotations
+
+from cyclopts import App
+
+from catalog.cluster.requests import Info
+from catalog.features.sessions.table import GetSession, RenewSession
+from catalog.features.sessions.values import Behaviour, Session
+from catalog_agent.cli import plain
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.output import Table
+from catalog_agent.cli.parameters import Delay, Seconds, Stale, consistency
+from catalog_agent.exit_status import Failure
+
+HEADER = ("id", "node", "name", "ttl", "behaviour", "lock delay", "index")
+
+session = App(name="session", help="Create, show, renew and destroy sessions.")
+
+
+@session.command
+async def create(
+    *,
+    node: str = "",
+    name: str = "",
+    ttl: Seconds | None = None,
+    lock_delay: Delay = 15.0,
+    behaviour: Behaviour = Behaviour.RELEASE,
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Create a session and print its ID.
+
+    Args:
+        node: The node with which the session ends. Default: the agent's.
+        name: A description.
+        ttl: The session expires unless it is renewed within this time. Default: never.
+        lock_delay: Its keys stay locked for this time after it is lost.
+        behaviour: What happens to the keys that it holds when it ends.
+
+    """
+    async with via.connect() as client:
+        node = node or (await client.ask(Info())).name
+        created = await client.create_session(
+            node, name=name, ttl=ttl, behaviour=behaviour, lock_delay=lock_delay
+        )
+    via.show({"id": created}, created)
+
+
+@session.command(name="list")
+async def list_sessions(*, node: str = "", stale: Stale = False, via: Anywhere = ANYWHERE) -> None:
+    """List the sessions.
+
+    Args:
+        node: List only those of this node.
+
+    """
+    async with via.connect(filtered=True) as client:
+        _show(via, *await client.sessions(node, consistency=consistency(stale=stale)))
+
+
+@session.command
+async def info(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Show a session."""
+    async with via.connect() as client:
+        _show(via, _existing(id, (await client.ask(GetSession(id))).value))
+
+
+@session.command
+async def renew(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Keep a session alive for another TTL."""
+    async with via.connect() as client:
+        _show(via, _existing(id, await client.ask(RenewSession(id))))
+
+
+@session.command
+async def destroy(id: str, /, *, via: Anywhere = ANYWHERE) -> None:
+    """Destroy a session; a missing session is not an error."""
+    async with via.connect() as client:
+        index = await client.destroy_session(id)
+    via.show({"id": id, "index": index}, f"session {id} has ended, as of index {index}")
+
+
+def _existing(id: str, found: Session | None) -> Session:
+    if found is None:
+        raise Failure(f"there is no session {id!r}: it has ended")
+    return found
+
+
+def _show(via: Anywhere, *sessions: Session) -> None:
+    rows = [_row(one) for one in sessions]
+    via.show([plain.session(one) for one in sessions], Table(HEADER, rows, "no sessions"))
+
+
+def _row(one: Session) -> tuple[object, ...]:
+    ttl = "-" if one.ttl is None else f"{one.ttl:g} s"
+    delay = f"{one.lock_delay:g} s"
+    name = one.name or "-"
+    return (one.id, one.node, name, ttl, one.behaviour.value, delay, one.create_index)

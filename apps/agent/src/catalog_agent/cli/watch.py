@@ -1,0 +1,206 @@
+"""`catalog watch`: the current state, then each change as it happens."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Any, Literal, TypeAlias
+
+import trio
+from attrs import evolve, frozen
+
+import catalog
+from catalog import Query
+from catalog.features.kv.values import KeyChange
+from catalog.features.services.queries import Checks, Nodes, Services
+from catalog.features.services.values import View
+from catalog_agent.cli import plain
+from catalog_agent.cli.connection import ANYWHERE, Anywhere
+from catalog_agent.cli.output import Table, print_json, print_text
+from catalog_agent.cli.parameters import Count
+from catalog_agent.cli.queries import INSTANCE_HEADER, instance_row, output_line, reason
+from catalog_agent.exit_status import USAGE, Failure
+from catalog_agent.features.events.requests import Events
+
+Watched: TypeAlias = Literal["service", "services", "nodes", "checks", "key", "prefix", "event"]
+UNNAMED = ("services", "nodes", "checks")
+"""The watch types that take no name."""
+
+
+@frozen
+class Update:
+    """One item of output, as a JSON object and as lines of text."""
+
+    value: dict[str, Any]
+    lines: tuple[str, ...]
+    header: tuple[str, ...] = ()
+    rows: tuple[tuple[object, ...], ...] = ()
+    first: bool = False
+    """True for the initial state, false for a change."""
+
+
+async def watch(
+    name: str = "",
+    /,
+    *,
+    type: Watched = "service",
+    changes: Count | None = None,
+    exec: str = "",
+    via: Anywhere = ANYWHERE,
+) -> None:
+    """Show a service, keys, nodes, checks or events, and then each change.
+
+    With --json it prints one object per line: first the current state, then the changes.
+
+    Args:
+        type: A service's instances, the list of services, all nodes, all checks, one key, the keys
+            that begin with NAME, or the events with this or any name.
+        changes: End after this many changes. Default: never.
+        exec: Run this shell command at the start and for each change, with the JSON object on its
+            standard input, in place of printing.
+
+    """
+    if type in UNNAMED and name:
+        raise Failure(f"--type {type} takes no name", USAGE)
+    if type in ("service", "key") and not name:
+        raise Failure(f"which {type}? give its name", USAGE)
+    async with (
+        via.connect(filtered=True) as client,
+        aclosing(_updates(client, type, name)) as updates,
+    ):
+        count = 0
+        async for update in updates:
+            if exec:
+                await _hand_over(update.value, exec)
+            elif via.json:
+                print_json(update.value, compact=True)
+            else:
+                print_text(
+                    *update.lines, *([Table(update.header, update.rows)] if update.rows else [])
+                )
+            count += not update.first
+            if count == changes:
+                return
+
+
+def _updates(client: catalog.Catalog, kind: Watched, name: str) -> AsyncGenerator[Update, None]:
+    match kind:
+        case "service":
+            return watch_service(client, name)
+        case "key" | "prefix":
+            return watch_keys(client, name, alone=kind == "key")
+        case "event":
+            return watch_events(client, name)
+        case _:
+            return watch_all(client, kind)
+
+
+async def watch_service(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
+    """Yield the instances, then each one that is added, changed or removed."""
+    async with client.subscribe(name) as subscription:
+        async for update in subscription:
+            if isinstance(update, View):
+                value = {"kind": "view", "index": update.index}
+                value["instances"] = [plain.instance(one) for one in update.instances]
+                rows = tuple(map(instance_row, update.instances))
+                empty = () if rows else (f"no instance of {name} yet",)
+                yield Update(value, empty, INSTANCE_HEADER, rows, first=True)
+                continue
+            service, node, address, status, *_ = instance_row(update.instance)
+            line = f"{update.kind.value:<7}  {service} on {node} at {address}: {status}"
+            if why := reason(update.instance):
+                line += f": {why}"
+            yield Update(plain.change(update), (_now(line),))
+
+
+async def watch_keys(
+    client: catalog.Catalog, prefix: str, *, alone: bool
+) -> AsyncGenerator[Update, None]:
+    """Yield the keys, then each change; `alone` selects one key instead of a prefix."""
+    async with client.subscribe_keys(prefix) as subscription:
+        async for update in subscription:
+            if isinstance(update, KeyChange):
+                if update.key == prefix or not alone:
+                    value = plain.key_change(update)
+                    yield Update(value, (_now(f"{value['kind']:<7}  {update.key}"),))
+                continue
+            items = [one for one in update if one.key == prefix or not alone]
+            value = {"kind": "view", "keys": [plain.key_value(one) for one in items]}
+            rows = tuple((one.key, len(one.value), one.modify_index) for one in items)
+            empty = () if rows else (f"no key {prefix} yet",)
+            yield Update(value, empty, ("key", "bytes", "index"), rows, first=True)
+
+
+async def watch_events(client: catalog.Catalog, name: str) -> AsyncGenerator[Update, None]:
+    """Yield each event from now on."""
+    known = await client.ask(Events(name))
+    seen = {one.id for one in known.events}
+    while True:
+        known = await client.ask(Events(name, after=known.index))
+        for one in known.events:
+            if one.id not in seen:
+                text = f"{one.name}  {one.payload.decode(errors='replace')}"
+                yield Update(plain.event(one), (_now(text),))
+        seen = {one.id for one in known.events}
+
+
+async def watch_all(client: catalog.Catalog, kind: str) -> AsyncGenerator[Update, None]:
+    """Yield all services, nodes or checks, and again whenever one of them changes."""
+    reads: dict[str, Query[Any]] = {"services": Services(), "nodes": Nodes(), "checks": Checks()}
+    read, shown, first = reads[kind], None, True
+    while True:
+        reply = await client.ask(read)
+        if first or reply.value != shown:
+            lines = () if first else (_now(f"{kind} have changed"),)
+            value = {"kind": kind, "index": reply.index, kind: _plain(kind, reply.value)}
+            yield Update(value, lines, *_table(kind, reply.value), first=first)
+        shown, first = reply.value, False
+        read = evolve(read, after=reply.index)
+
+
+def _plain(kind: str, value: Any) -> Any:
+    if kind == "services":
+        return {name: list(tags) for name, tags in value.items()}
+    return [plain.node(one) if kind == "nodes" else plain.node_check(one) for one in value]
+
+
+def _table(kind: str, value: Any) -> tuple[tuple[str, ...], tuple[tuple[object, ...], ...]]:
+    if kind == "services":
+        header: tuple[str, ...] = ("service", "tags")
+        return header, tuple((name, " ".join(tags)) for name, tags in sorted(value.items()))
+    if kind == "nodes":
+        header = ("node", "address", "health", "instances")
+        return header, tuple(
+            (
+                one.node.name,
+                one.node.address,
+                one.health.status.value if one.health else "-",
+                len(one.instances),
+            )
+            for one in value
+        )
+    header = ("node", "service", "check", "status", "output")
+    return header, tuple(
+        (
+            one.node.name,
+            one.service.id if one.service else "-",
+            one.state.id,
+            one.state.status.value,
+            output_line(one.state),
+        )
+        for one in value
+    )
+
+
+async def _hand_over(value: dict[str, Any], line: str) -> None:
+    """Run a shell command with a value on its standard input, and wait until it exits."""
+    data = json.dumps(value, ensure_ascii=False).encode() + b"\n"
+    done = await trio.run_process(line, shell=True, stdin=data, check=False)  # noqa: S604
+    if done.returncode:
+        raise Failure(f"the command of --exec ended with status {done.returncode}")
+
+
+def _now(line: str) -> str:
+    return f"{time.strftime('%H:%M:%S')}  {line}"

@@ -1,0 +1,90 @@
+"""Parses the consumer's output: its provider lists and its call counters."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import trio
+from attrs import define, field
+
+from catalog_agent.demo.processes import Child, Supervisor
+from catalog_agent.demo.scene import ConsumerReport, Scene
+
+RATE_SECONDS = 0.5
+"""The time over which the rate of calls is measured."""
+
+
+@define(eq=False)
+class ConsumerMonitor:
+    """The consumer's reported state, kept up to date after `start`."""
+
+    report: ConsumerReport
+    _news: trio.Event = field(factory=trio.Event)
+    _last: tuple[float, int] | None = None
+
+    @property
+    def sees(self) -> frozenset[str]:
+        """The healthy providers on its list."""
+        return frozenset(self.report.providers)
+
+    def start(self, supervisor: Supervisor, nursery: trio.Nursery, *arguments: str) -> None:
+        """Start the consumer, and read what it prints until it ends."""
+        module = "catalog_agent.demo.consumer"
+        nursery.start_soon(
+            self._listen, supervisor.start("consumer", module, *arguments, piped=True)
+        )
+
+    async def _listen(self, consumer: Child) -> None:
+        async for line in consumer.lines():
+            self.take(json.loads(line), now=trio.current_time())
+            self._news.set()
+            self._news = trio.Event()
+
+    def take(self, said: dict[str, Any], *, now: float) -> None:
+        """Note one line."""
+        report = self.report
+        report.providers, report.ejected = tuple(said["providers"]), tuple(said["ejected"])
+        report.calls, report.wrong, report.failed = said["calls"], said["wrong"], said["failed"]
+        report.errors |= said["errors"]
+        if self._last is None:
+            self._last = (now, report.calls)
+        elif now >= self._last[0] + RATE_SECONDS:
+            report.rate = (report.calls - self._last[1]) / (now - self._last[0])
+            self._last = (now, report.calls)
+
+    async def wait_unused(self, names: frozenset[str]) -> None:
+        """Wait until these providers get no calls, except probes."""
+        while (names & self.sees).difference(self.report.ejected):
+            await self._news.wait()
+
+    async def wait_list(self, *, has: frozenset[str], lacks: frozenset[str] = frozenset()) -> None:
+        """Wait until the list has some providers and lacks others."""
+        while not (has <= self.sees and lacks.isdisjoint(self.sees)):
+            await self._news.wait()
+
+    async def wait_calls(self, count: int) -> None:
+        """Wait until this many more calls were answered."""
+        goal = self.report.calls + count
+        while self.report.calls < goal:
+            await self._news.wait()
+
+    def check(self, scene: Scene, *, sees: frozenset[str], blameless: frozenset[str]) -> None:
+        """Check the consumer's provider list and errors.
+
+        Args:
+            scene: records the failed checks.
+            sees: exactly the providers that must be on its list now.
+            blameless: providers that were never killed, so no call to them may have failed.
+
+        """
+        report, summary = self.report, scene.summary
+        summary.consumer_calls, summary.consumer_errors = report.calls, sum(report.errors.values())
+        summary.failed_calls = report.failed
+        blamed = sorted(set(report.errors) & blameless)
+        scene.check(report.wrong == 0, f"{report.wrong} answers of providers were wrong")
+        scene.check(report.failed == 0, f"{report.failed} calls were answered by no provider")
+        scene.check(not blamed, f"calls to {', '.join(blamed)}, which were running, failed")
+        scene.check(
+            self.sees == sees, f"the consumer's list is {sorted(self.sees)}, not {sorted(sees)}"
+        )

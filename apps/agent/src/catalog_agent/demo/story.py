@@ -1,0 +1,239 @@
+"""The scenario for one data centre: its phases, time limits and checks.
+
+Every wait has a time limit. If the cluster or the services do not start, the scenario ends with
+`Failure`. Later problems are recorded as failed checks and the scenario continues, so one run shows
+all of them.
+"""
+
+from __future__ import annotations
+
+import trio
+from attrs import define, field
+
+from catalog import Consistency
+from catalog_agent.demo.cluster import AgentProcess, Cluster
+from catalog_agent.demo.consumer_monitor import ConsumerMonitor
+from catalog_agent.demo.load import Ledger, Writer, start_writers, stop_writers
+from catalog_agent.demo.processes import Child
+from catalog_agent.demo.scene import Scene
+from catalog_agent.demo.verify import count_lost
+from catalog_agent.exit_status import Failure
+
+START_SECONDS = 120.0
+"""The time limit for startup. Python starts slowly on a busy machine."""
+RECOVER_SECONDS = 60.0
+"""The time limit for each recovery, except from a node failure."""
+NODE_SECONDS = 90.0
+"""The time limit for detecting a node failure. With few members a suspicion lasts longer."""
+WRITERS = 8
+CALLS = 20
+"""Calls that the consumer must still get answered after the last kill."""
+
+
+@define(eq=False)
+class Story:
+    """One run of the demo."""
+
+    scene: Scene
+    cluster: Cluster
+    nursery: trio.Nursery
+    """The nursery for background tasks."""
+    seconds: float
+    """The duration of the load phase without failures."""
+    monitor: ConsumerMonitor = field(init=False)
+    ledger: Ledger = field(factory=Ledger)
+    writers: list[Writer] = field(factory=list)
+    providers: dict[str, tuple[AgentProcess, Child]] = field(factory=dict)
+    """The providers, each with the agent at which it is registered."""
+    old_leader: AgentProcess = field(init=False)
+
+    async def play(self) -> None:
+        """Go through all phases.
+
+        Raises:
+            Failure: the cluster or the services did not start.
+
+        """
+        await self.scene.play(
+            {
+                "start the cluster": self._start_cluster,
+                "start the services": self._start_services,
+                "load": self._load,
+                "kill the leader": self._kill_leader,
+                "kill a provider": self._kill_provider,
+                "kill a node": self._kill_node,
+                "restart the old leader": self._restart,
+                "check everything": self._check,
+            }
+        )
+
+    # Startup.
+
+    async def _start_cluster(self) -> None:
+        scene, cluster = self.scene, self.cluster
+        with trio.move_on_after(START_SECONDS):
+            await cluster.start()
+            self.nursery.start_soon(cluster.supervisor.watch)
+            for agent in cluster.servers.values():
+                self.nursery.start_soon(cluster.observe, agent)
+            where = ", ".join(one.address for one in cluster.servers.values())
+            scene.tell(f"{cluster.size} servers started: {where}; client agent {cluster.edge.name}")
+            self.old_leader = await cluster.wait_leader()
+            scene.summary.leader_before = self.old_leader.name
+            term = scene.servers[self.old_leader.name].term
+            scene.tell(f"{self.old_leader.name} leads, in term {term}", "good")
+            cluster.announce_page()
+            await cluster.wait_edge()
+            return
+        what = "leader" if scene.summary.leader_before is None else "answer from the client agent"
+        raise Failure(f"no {what} within {START_SECONDS:.0f} s of the start")
+
+    async def _start_services(self) -> None:
+        scene, cluster = self.scene, self.cluster
+        followers = [one for one in cluster.servers.values() if one is not self.old_leader]
+        places = [*followers[:2], cluster.edge, cluster.edge]
+        for number, agent in enumerate(places, 1):
+            name = f"words-{number}"
+            child = cluster.supervisor.start(
+                name, "catalog_agent.demo.provider", "--agent", agent.address, "--name", name
+            )
+            self.providers[name] = (agent, child)
+        self.monitor = ConsumerMonitor(scene.consumer)
+        self.monitor.start(cluster.supervisor, self.nursery, "--agent", followers[0].address)
+        with trio.move_on_after(START_SECONDS):
+            await self.monitor.wait_list(has=frozenset(self.providers))
+            scene.tell(f"the consumer found {', '.join(self.providers)} and calls them", "good")
+            return
+        missing = sorted(set(self.providers) - self.monitor.sees)
+        raise Failure(
+            f"within {START_SECONDS:.0f} s the consumer did not find {', '.join(missing)}"
+        )
+
+    async def _load(self) -> None:
+        scene, ledger = self.scene, self.ledger
+        scene.ledgers["writers"] = ledger
+        names = [f"w{number}" for number in range(WRITERS)]
+        self.writers = start_writers(self.nursery, names, ledger, self.cluster.addresses)
+        scene.tell(
+            f"{WRITERS} writers begin to write keys, for {self.seconds:g} s without failures"
+        )
+        await trio.sleep(self.seconds)
+        count = len(ledger.acknowledged)
+        scene.check(count > 0, f"no write was acknowledged within {self.seconds:g} s")
+        scene.tell(f"{count:,} writes acknowledged")
+
+    # Failures.
+
+    async def _kill_leader(self) -> None:
+        scene, old = self.scene, self.old_leader
+        scene.tell(f"SIGKILL to the leader, {old.name}", "kill")
+        self.cluster.kill(old)
+        killed = trio.current_time()
+        scene.summary.failover_s = await scene.within(
+            RECOVER_SECONDS,
+            lambda: self.ledger.wait_acknowledged(begun_after=killed),
+            "no write was acknowledged after the kill of the leader",
+            "the next write was acknowledged",
+        )
+
+        async def lead() -> None:
+            scene.summary.leader_after = (await self.cluster.wait_leader()).name
+
+        if await scene.within(RECOVER_SECONDS, lead, "no server took the lead") is not None:
+            term = scene.servers[str(scene.summary.leader_after)].term
+            scene.tell(f"{scene.summary.leader_after} leads, in term {term}", "good")
+
+    async def _kill_provider(self) -> None:
+        scene = self.scene
+        name = min(name for name, (at, _) in self.providers.items() if at is self.cluster.edge)
+        scene.tell(f"SIGKILL to the provider {name}; its agent's HTTP check must notice", "kill")
+        self.providers[name][1].kill()
+        scene.summary.provider_removed_s = await self._gone({name}, RECOVER_SECONDS)
+
+    async def _kill_node(self) -> None:
+        scene, edge = self.scene, self.cluster.edge
+        beside = {
+            name for name, (at, child) in self.providers.items() if at is edge and child.alive
+        }
+        names = ", ".join(sorted(beside))
+        scene.tell(
+            f"SIGKILL to the node {edge.name}: its agent and {names}; gossip must notice",
+            "kill",
+        )
+        self.cluster.kill(edge)
+        for name in sorted(beside):
+            self.providers[name][1].kill()
+        scene.summary.node_removed_s = await self._gone(beside, NODE_SECONDS)
+
+    async def _gone(self, names: set[str], limit: float) -> float | None:
+        who = ", ".join(sorted(names))
+        staying = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
+
+        async def gone() -> None:
+            await self.monitor.wait_list(has=staying, lacks=frozenset(names))
+
+        killed = trio.current_time()
+        unused = await self.scene.within(
+            limit,
+            lambda: self.monitor.wait_unused(frozenset(names)),
+            f"{who} still got calls",
+            f"the consumer stopped calling {who}",
+        )
+        failure = f"{who} was killed and did not leave the consumer's list"
+        if await self.scene.within(limit, gone, failure) is not None:
+            took = trio.current_time() - killed
+            self.scene.tell(f"the registry reported it after {took:.2f} s", "good")
+        return unused
+
+    # Restart and final checks.
+
+    async def _restart(self) -> None:
+        scene, old = self.scene, self.old_leader
+        target = max(state.commit for state in scene.servers.values())
+        had = scene.servers[old.name].applied
+        scene.tell(
+            f"{old.name} starts again on its disk; {target - had:,} entries were committed "
+            f"without it"
+        )
+        self.cluster.launch(old)
+        scene.summary.catch_up_s = await scene.within(
+            RECOVER_SECONDS,
+            lambda: self.cluster.wait_applied(old, target),
+            f"the restarted {old.name} did not catch up",
+            f"{old.name} caught up",
+        )
+
+    async def _check(self) -> None:
+        await self.scene.within(
+            RECOVER_SECONDS,
+            lambda: self.monitor.wait_calls(CALLS),
+            f"the consumer did not get {CALLS} more calls answered after the last kill",
+        )
+        await stop_writers(self.writers)
+        survivors = frozenset(name for name, (_, child) in self.providers.items() if child.alive)
+        self.monitor.check(self.scene, sees=survivors, blameless=survivors)
+        await self._check_writes()
+
+    async def _check_writes(self) -> None:
+        scene, old = self.scene, self.old_leader
+        written = self.ledger.acknowledged
+        other = next(one for one in self.cluster.servers.values() if one is not old)
+        lost = await count_lost(written, other.address)
+        scene.summary.lost_writes = lost
+        scene.check(lost == 0, f"{lost} of {len(written)} acknowledged writes are lost")
+        if lost == 0:
+            scene.tell(f"all {len(written):,} acknowledged writes read back (linearizable)", "good")
+        if scene.summary.catch_up_s is None:
+            return
+        final = max(self.ledger.index, *(one.commit for one in scene.servers.values()))
+        level = await scene.within(
+            RECOVER_SECONDS,
+            lambda: self.cluster.wait_applied(old, final),
+            f"the restarted {old.name} did not apply all that was committed",
+        )
+        if level is None:
+            return
+        lost = await count_lost(written, old.address, Consistency.STALE)
+        scene.check(lost == 0, f"{old.name} itself lacks {lost} of the acknowledged writes")
+        if lost == 0:
+            scene.tell(f"{old.name} itself has all of them too (read from its own copy)", "good")

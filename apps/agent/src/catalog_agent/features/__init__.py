@@ -1,0 +1,1 @@
+"""The features that the agent adds to the standard registry of the library."""

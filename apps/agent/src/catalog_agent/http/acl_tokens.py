@@ -1,0 +1,291 @@
+"""Tokens: `/v1/acl/token...`, and the agent's own: `/v1/agent/token/...`."""
+
+from __future__ import annotations
+
+import time
+import uuid
+from typing import Final, NoReturn
+
+from attrs import evolve
+
+from catalog import HIDDEN, Access
+from catalog.features.acl.requests import (
+    AgentToken,
+    Authorize,
+    Bootstrap,
+    ChangeAccess,
+    Policies,
+    Question,
+    ResolveToken,
+    Roles,
+    SetAgentToken,
+    Tokens,
+)
+from catalog.features.acl.tables import (
+    UNKNOWN_ACCESS,
+    AccessCommand,
+    DeletePolicy,
+    DeleteRole,
+    DeleteToken,
+    SetToken,
+)
+from catalog.features.acl.values import EVERYWHERE, ResolvedToken, Token
+from catalog_agent.http.acl_json import (
+    identities_of,
+    links_of,
+    policy_json,
+    role_json,
+    seconds_of,
+    token_json,
+)
+from catalog_agent.http.bodies import Fields, read_fields, read_list
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.registry import read
+from catalog_agent.http.responses import Response, read_headers
+
+TTL_SECONDS: Final = (60.0, 86400.0)
+"""The shortest and the longest life of a token that expires, as in Consul."""
+FILTERS: Final = ("policy", "role", "authmethod", "servicename")
+AGENT_TOKENS: Final = {one.value: one for one in AgentToken} | {
+    "acl_token": AgentToken.DEFAULT,
+    "acl_agent_token": AgentToken.AGENT,
+    "agent_master": AgentToken.RECOVERY,
+    "acl_agent_master_token": AgentToken.RECOVERY,
+    "acl_replication_token": AgentToken.REPLICATION,
+}
+"""The agent's own tokens by all names that Consul has had for them."""
+
+
+# Tokens.
+
+
+async def bootstrap(call: Call) -> Response:
+    """Create the first token."""
+    secret = (await read_fields(call)).text("BootstrapSecret")
+    created = await call.ask(Bootstrap(secret and _uuid(secret, "BootstrapSecret")))
+    resolved = await call.site.catalog.ask(
+        ResolveToken(acl_token=created.secret, datacenter=call.datacenter)
+    )
+    return call.json(_resolved_json(resolved))
+
+
+async def tokens(call: Call) -> Response:
+    """Return all tokens, or those with a policy, a role or a service identity."""
+    given = [name for name in FILTERS if call.text(name)]
+    if len(given) > 1:
+        raise HttpError(400, f"can only filter by one of {', '.join(FILTERS)}")
+    found, headers = await read(call, Tokens())
+    if given:
+        kind, wanted = given[0], call.text(given[0])
+        found = tuple(one for one in found if _has(one, kind, wanted))
+    names = {one.id: one.name for one in (await call.ask(Policies())).value}
+    names |= {one.id: one.name for one in (await call.ask(Roles())).value}
+    return call.json([token_json(one, names) for one in found], headers=headers)
+
+
+def _has(one: Token, kind: str, wanted: str) -> bool:
+    match kind:
+        case "policy":
+            return wanted in one.policies
+        case "role":
+            return wanted in one.roles
+        case "servicename":
+            return any((of.kind, of.name) == ("service", wanted) for of in one.identities)
+        case _:
+            return False  # there are no logins
+
+
+async def self_(call: Call) -> Response:
+    """Return the token with which the request is made."""
+    resolved = await call.ask(ResolveToken(valid_in=EVERYWHERE))
+    index = resolved.token.modify_index
+    headers = read_headers(index=index, known_leader=True, last_contact=0.0, effective="leader")
+    return call.json(_resolved_json(resolved), headers=headers)
+
+
+async def token(call: Call) -> Response:
+    """Return a token; `?expanded`: with the rules of all its policies."""
+    _, headers = await read(call, Tokens(id_of(call)))  # waits, if this is a blocking query
+    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
+    body = _resolved_json(resolved)
+    if call.has("expanded"):
+        body |= {
+            "ExpandedPolicies": [policy_json(one) for one in resolved.policies],
+            "ExpandedRoles": [role_json(one, _names(resolved)) for one in resolved.roles],
+            "AgentACLDefaultPolicy": call.site.default_policy,
+            "AgentACLDownPolicy": "extend-cache",
+        }
+    return call.json(body, headers=headers)
+
+
+async def create_token(call: Call) -> Response:
+    """Create a token; IDs that the client does not choose are random."""
+    fields = await read_fields(call)
+    secret = fields.text("SecretID") or str(uuid.uuid4())
+    new = Token(
+        fields.text("AccessorID") or str(uuid.uuid4()),
+        _uuid(secret, "SecretID"),
+        local=fields.flag("Local"),
+        expires=_expiry(fields),
+        created=time.time(),
+    )
+    return await _set_token(call, _linked(new, fields), cas=0)
+
+
+async def update_token(call: Call) -> Response:
+    """Replace the description and the links of a token."""
+    accessor, fields = id_of(call), await read_fields(call)
+    old = (await call.ask(ResolveToken(accessor))).token
+    secret = fields.text("SecretID")
+    if old.secret == HIDDEN:  # the caller may only read tokens; the servers will say so
+        old = evolve(old, secret=str(uuid.uuid4()))
+    elif secret and secret != old.secret:
+        raise HttpError(400, "Cannot change a token's SecretID")
+    return await _set_token(call, _linked(old, fields))
+
+
+async def clone(call: Call) -> Response:
+    """Create a token with the links of another one."""
+    resolved = await call.ask(ResolveToken(id_of(call), EVERYWHERE))
+    old, existing = resolved.token, _names(resolved)
+    new = evolve(
+        old,
+        policies=[one for one in old.policies if one in existing],
+        roles=[one for one in old.roles if one in existing],
+        accessor=str(uuid.uuid4()),
+        secret=str(uuid.uuid4()),
+        description=(await read_fields(call)).text("Description"),
+        created=time.time(),
+    )
+    return await _set_token(call, new, cas=0)
+
+
+async def _set_token(call: Call, new: Token, *, cas: int | None = None) -> Response:
+    await change(call, SetToken(new, cas=cas))
+    return call.json(_resolved_json(await call.ask(ResolveToken(new.accessor, EVERYWHERE))))
+
+
+def _linked(one: Token, fields: Fields) -> Token:
+    return evolve(
+        one,
+        description=fields.text("Description"),
+        policies=links_of(fields, "Policies"),
+        roles=links_of(fields, "Roles"),
+        identities=identities_of(fields),
+    )
+
+
+def _expiry(fields: Fields) -> float | None:
+    """Return when a new token expires, in seconds since the epoch."""
+    ttl, until = fields.duration("ExpirationTTL"), fields.text("ExpirationTime")
+    if until:
+        if ttl:
+            raise HttpError(400, "give ExpirationTTL or ExpirationTime, not both")
+        try:
+            ttl = seconds_of(until) - time.time()
+        except ValueError as error:
+            raise HttpError(400, f"Invalid ExpirationTime: {error}") from None
+    if not ttl:
+        return None
+    shortest, longest = TTL_SECONDS
+    if not shortest <= round(ttl) <= longest:
+        raise HttpError(400, f"a token expires after 1 minute to 24 hours, not after {ttl:.0f} s")
+    return time.time() + ttl
+
+
+async def delete_token(call: Call) -> Response:
+    """Delete a token, but not the one with which the request is made."""
+    await change(call, DeleteToken(id_of(call)))
+    return call.json(True)
+
+
+def _resolved_json(resolved: ResolvedToken) -> dict[str, object]:
+    return token_json(resolved.token, _names(resolved))
+
+
+def _names(resolved: ResolvedToken) -> dict[str, str]:
+    """Return the names of a token's policies and roles by ID."""
+    policies = {one.id: one.name for one in resolved.policies}
+    return policies | {one.id: one.name for one in resolved.roles}
+
+
+# Others.
+
+
+async def replication(call: Call) -> Response:
+    """Say that nothing is replicated: other data centres ask the primary one."""
+    await call.ask(ResolveToken())  # fails if access control is disabled
+    return call.json(
+        {
+            "Enabled": False,
+            "Running": False,
+            "SourceDatacenter": "",
+            "ReplicationType": "",
+            "ReplicatedIndex": 0,
+            "ReplicatedRoleIndex": 0,
+            "ReplicatedTokenIndex": 0,
+            "LastSuccess": "0001-01-01T00:00:00Z",
+            "LastError": "0001-01-01T00:00:00Z",
+            "LastErrorMessage": "",
+        }
+    )
+
+
+async def login(call: Call) -> NoReturn:
+    """Refuse logins, auth methods and binding rules, which do not exist here."""
+    await call.ask(ResolveToken())
+    raise HttpError(501, "auth methods are not supported: create a token, or a role")
+
+
+async def authorize(call: Call) -> Response:
+    """Return for each question whether the token may do it."""
+    asked = await read_list(call, "Request")
+    questions = tuple(
+        Question(one.text("Resource"), Access(one.text("Access")), one.text("Segment"))
+        for one in asked
+    )
+    verdicts = await call.ask(Authorize(questions))
+    return call.json(
+        [
+            {
+                "Resource": question.resource,
+                "Access": question.access.value,
+                **({"Segment": question.name} if question.name else {}),
+                "Allow": verdict.allowed,
+            }
+            for question, verdict in zip(questions, verdicts, strict=True)
+        ]
+    )
+
+
+async def set_agent_token(call: Call) -> Response:
+    """Give the agent a token of its own."""
+    name = call.part("kind", missing="Missing token name")
+    kind = AGENT_TOKENS.get(name)
+    if kind is None:
+        raise HttpError(404, f"Token {name!r} is unknown")
+    await call.ask(SetAgentToken(kind, (await read_fields(call)).text("Token")))
+    return Response()
+
+
+async def change(call: Call, command: AccessCommand) -> None:
+    """Change a token, a policy or a role; raise `HttpError` if that is refused."""
+    applied = await call.ask(ChangeAccess(command))
+    if not applied.ok:
+        deleted = isinstance(command, DeletePolicy | DeleteRole | DeleteToken)
+        missing = applied.refusal == UNKNOWN_ACCESS and deleted
+        raise HttpError(404 if missing else 400, applied.detail)
+
+
+def id_of(call: Call) -> str:
+    """Return the ID in the path. An invalid UUID gives status 500, as in Consul."""
+    return _uuid(call.part("id", missing="Missing ID"), "ID")
+
+
+def _uuid(text: str, what: str) -> str:
+    try:
+        uuid.UUID(text)
+    except ValueError:
+        raise HttpError(500, f"{what} must be a UUID, not {text[:80]!r}") from None
+    return text

@@ -1,0 +1,258 @@
+"""Services and checks of the agent: `/v1/agent/service...`, `/v1/agent/check...`."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable
+from typing import Final
+
+import trio
+from attrs import evolve
+
+from catalog.errors import NotRegistered
+from catalog.features.local.registrations import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from catalog.features.local.requests import (
+    Deregister,
+    DeregisterLocalCheck,
+    LocalCheck,
+    LocalChecks,
+    LocalService,
+    LocalServices,
+    Maintain,
+    Register,
+    RegisterLocalCheck,
+    Report,
+)
+from catalog.features.services.checks import Status
+from catalog.features.services.values import Service
+from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog_agent.http.bodies import read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.from_json import check_of, service_of
+from catalog_agent.http.options import parse_bool
+from catalog_agent.http.registry import filter_of
+from catalog_agent.http.responses import TEXT, Response
+from catalog_agent.http.to_json import CHECK_FIELDS, SERVICE_FIELDS, Json, check, service
+
+MISSING_SERVICE: Final = "Missing service ID"
+MISSING_CHECK: Final = "Missing check ID"
+HEALTH_STATUS: Final = {"passing": 200, "warning": 429, "critical": 503, "maintenance": 503}
+"""The status of the response for each state of health, from the best to the worst."""
+UPDATES: Final = {status.value: status for status in Status}
+
+
+# Services.
+
+
+async def services(call: Call) -> Response:
+    """Return the agent's services by ID."""
+    passes = filter_of(call, SERVICE_FIELDS)
+    found = [_service_json(call, one) for one in await call.ask(LocalServices())]
+    return call.json({one["ID"]: one for one in filter(passes, found)})
+
+
+def _service_json(call: Call, one: Service) -> Json:
+    return service(one, agent=True) | {"Datacenter": call.site.datacenter}
+
+
+async def one_service(call: Call) -> Response:
+    """Return one of the agent's services, as soon as its hash differs from `?hash`."""
+    ends = trio.current_time() + call.options.wait
+    found = await _service(call)
+    body, digest = _hashed(call, found)
+    while digest == call.text("hash") and (left := ends - trio.current_time()) > 0:
+        wait = max(left, INTERVAL_SECONDS_MIN)
+        found = await _service(call, unlike=found, wait=wait)
+        body, digest = _hashed(call, found)
+    return call.json(
+        body | {"ContentHash": digest}, headers={b"x-consul-contenthash": digest.encode()}
+    )
+
+
+def _hashed(call: Call, one: Service) -> tuple[Json, str]:
+    """Return a service as JSON, and a hash of that."""
+    body = _service_json(call, one)
+    data = json.dumps(body, sort_keys=True, ensure_ascii=True).encode()
+    return body, hashlib.blake2b(data, digest_size=8).hexdigest()
+
+
+async def _service(
+    call: Call, *, unlike: Service | None = None, wait: float = INTERVAL_SECONDS_MIN
+) -> Service:
+    service_id = call.part("service", missing=MISSING_SERVICE)
+    found = await call.ask(LocalService(service_id, unlike, wait))
+    if found is None:
+        raise HttpError(404, f"unknown service ID: {service_id}")
+    return found
+
+
+async def register_service(call: Call) -> Response:
+    """Register a service with its checks."""
+    new = service_of(await read_fields(call))
+    replace = call.flag("replace-existing-checks")
+    if not replace:
+        new = _with_checks_of(await call.ask(LocalService(new.id)), new)
+    await call.ask(Register(new))
+    if replace:
+        for one in await call.ask(LocalChecks()):
+            ours = one.service is not None and one.service.id == new.id
+            if ours and one.state.id not in new.named_checks():
+                await call.ask(DeregisterLocalCheck(one.state.id))
+    return Response()
+
+
+def _with_checks_of(old: Service | None, new: Service) -> Service:
+    """Return a service that keeps its other checks: clients omit them when they change tags."""
+    if old is None or old.named_checks().keys() <= new.named_checks().keys():
+        return new
+    checks = {**old.named_checks(), **new.named_checks()}
+    return evolve(new, checks=[evolve(one, id=check_id) for check_id, one in checks.items()])
+
+
+async def deregister_service(call: Call) -> Response:
+    """Remove a service with its checks."""
+    await call.ask(Deregister(call.part("service", missing=MISSING_SERVICE)))
+    return Response()
+
+
+async def maintain_service(call: Call) -> Response:
+    """Enable or disable the maintenance mode of a service."""
+    return await _maintain(call, call.part("service", missing=MISSING_SERVICE))
+
+
+async def maintain_node(call: Call) -> Response:
+    """Enable or disable the maintenance mode of the node."""
+    return await _maintain(call, "")
+
+
+async def _maintain(call: Call, service_id: str) -> Response:
+    enable = call.text("enable")
+    if not enable:
+        raise HttpError(400, "Missing value for enable")
+    wanted = Maintain(service_id, parse_bool(enable, what="enable"), call.text("reason"))
+    await call.ask(wanted)
+    return Response()
+
+
+# Checks.
+
+
+async def checks(call: Call) -> Response:
+    """Return the agent's checks by ID, except `serfHealth`."""
+    passes = filter_of(call, CHECK_FIELDS)
+    found = [_check_json(call, one) for one in await call.ask(LocalChecks())]
+    return call.json({one["CheckID"]: one for one in filter(passes, found)})
+
+
+def _check_json(call: Call, one: LocalCheck) -> Json:
+    return check(one.state, call.site.name, one.service, one.definition)
+
+
+async def register_check(call: Call) -> Response:
+    """Register a check of the node, or of one of the agent's services."""
+    fields = await read_fields(call)
+    name = fields.text("Name")
+    if not name:
+        raise HttpError(400, "Missing check name: nothing was registered")
+    new = check_of(fields)
+    if not new.id:
+        new = evolve(new, id=name)
+    await call.ask(RegisterLocalCheck(new, fields.text("ServiceID")))
+    return Response()
+
+
+async def deregister_check(call: Call) -> Response:
+    """Remove a check."""
+    await call.ask(DeregisterLocalCheck(call.part("check", missing=MISSING_CHECK)))
+    return Response()
+
+
+async def pass_(call: Call) -> Response:
+    """Set a TTL check to passing."""
+    return await _report(call, Status.PASSING, call.text("note"))
+
+
+async def warn(call: Call) -> Response:
+    """Set a TTL check to warning."""
+    return await _report(call, Status.WARNING, call.text("note"))
+
+
+async def fail(call: Call) -> Response:
+    """Set a TTL check to critical."""
+    return await _report(call, Status.CRITICAL, call.text("note"))
+
+
+async def update(call: Call) -> Response:
+    """Set a TTL check to the status in the body."""
+    fields = await read_fields(call)
+    status = UPDATES.get(fields.text("Status"))
+    if status is None:
+        raise HttpError(400, f"Invalid check status: {fields.text('Status')!r}")
+    return await _report(call, status, fields.text("Output"))
+
+
+async def _report(call: Call, status: Status, note: str) -> Response:
+    check_id = call.part("check", missing=MISSING_CHECK)
+    try:
+        await call.ask(Report(check_id, status, note))
+    except NotRegistered:
+        if any(one.state.id == check_id for one in await call.ask(LocalChecks())):
+            raise HttpError(500, f"CheckID {check_id!r} does not have associated TTL") from None
+        raise
+    return Response()
+
+
+# Health of services, for load balancers that only look at the status of the response.
+
+
+async def health_by_id(call: Call) -> Response:
+    """Return the health of one service, also as the status of the response."""
+    service_id = call.part("service", missing=MISSING_SERVICE)
+    found = await call.ask(LocalService(service_id))
+    if found is None:
+        unknown = {"AggregatedStatus": Status.CRITICAL.value, "Service": None, "Checks": None}
+        return _text_or_json(call, 404, f"ServiceId {service_id} not found", unknown)
+    entry = await _health(call, found)
+    status = entry["AggregatedStatus"]
+    return _text_or_json(call, HEALTH_STATUS[status], status, entry)
+
+
+async def health_by_name(call: Call) -> Response:
+    """Return the health of all services of one name; the worst decides the status."""
+    name = call.part("service", missing="Missing service name")
+    found = [one for one in await call.ask(LocalServices()) if one.name == name]
+    if not found:
+        return _text_or_json(call, 404, f"ServiceName {name} Not Found", [])
+    entries = [await _health(call, one) for one in found]
+    status = _worst(one["AggregatedStatus"] for one in entries)
+    return _text_or_json(call, HEALTH_STATUS[status], status, entries)
+
+
+def _text_or_json(call: Call, status: int, text: str, body: object) -> Response:
+    accepted = call.header(b"accept")
+    if call.text("format") == "text" or accepted.startswith(b"text/plain"):
+        return Response(text.encode(), status, media_type=TEXT)
+    return call.json(body, status=status)
+
+
+async def _health(call: Call, of: Service) -> Json:
+    found = [
+        one
+        for one in await call.ask(LocalChecks())
+        if one.service is None or one.service.id == of.id
+    ]
+    maintenance = (NODE_MAINTENANCE, SERVICE_MAINTENANCE + of.id)
+    states = (one.state for one in found)
+    return {
+        "AggregatedStatus": _worst(
+            "maintenance" if state.id in maintenance else state.status.value for state in states
+        ),
+        "Service": _service_json(call, of),
+        "Checks": [_check_json(call, one) for one in found],
+    }
+
+
+def _worst(statuses: Iterable[str]) -> str:
+    return max(statuses, key=list(HEALTH_STATUS).index, default=Status.PASSING.value)

@@ -1,0 +1,188 @@
+"""Nodes and services of the catalog: `/v1/catalog/...`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from attrs import evolve
+
+from catalog import Command, Consistency, Transaction
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+)
+from catalog.features.services.queries import GetNode, Lookup, Nodes, Services
+from catalog.features.services.values import Instance, NodeView
+from catalog.wan.requests import Datacenters
+from catalog_agent.http import field_names
+from catalog_agent.http.bodies import Fields, read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.from_json import check_state_of, node_of, service_of
+from catalog_agent.http.registry import filter_of, near_of, read, respond_list, write
+from catalog_agent.http.responses import Response, in_steps
+from catalog_agent.http.to_json import (
+    CATALOG_SERVICE_FIELDS,
+    NODE_FIELDS,
+    SERVICE_FIELDS,
+    Json,
+    catalog_service,
+    node,
+    node_services,
+)
+
+ID_PREFIX: Final = re.compile(r"(?:[0-9a-f]{2}-?){1,16}", re.IGNORECASE)
+
+
+async def register(call: Call) -> Response:
+    """Register a node, a service and checks without an agent: everything or nothing."""
+    fields = await read_fields(call)
+    call = _addressed(call, fields)
+    fields.only(field_names.REGISTRATION)
+    name, skip = fields.text("Node"), fields.flag("SkipNodeUpdate")
+    if not name or not (fields.text("Address") or skip):
+        raise HttpError(400, "Must provide node and address: nothing was registered")
+    new = node_of(fields, name, datacenter=call.datacenter, meta="NodeMeta")
+    steps: list[Command[Any]] = [RegisterNode(new, update=not skip, keep_identity=True)]
+    if "Service" in fields:
+        service = service_of(fields.object("Service"))
+        steps.append(RegisterService(name, service, keep_checks=True))
+    checks = fields.objects("Checks") + ((fields.object("Check"),) if "Check" in fields else ())
+    steps += [
+        RegisterCheck(name, check_state_of(one, name), one.text("ServiceID")) for one in checks
+    ]
+    return call.json(await write(call, Transaction(steps)))
+
+
+async def deregister(call: Call) -> Response:
+    """Remove a check, a service or a whole node; it is not an error if it does not exist."""
+    fields = await read_fields(call)
+    call = _addressed(call, fields)
+    fields.only(field_names.DEREGISTRATION)
+    name = fields.text("Node")
+    if not name:
+        raise HttpError(400, "Must provide node: nothing was removed")
+    service_id, check_id = fields.text("ServiceID"), fields.text("CheckID")
+    command: Command[Any] = DeregisterNode(name)
+    if service_id:
+        command = DeregisterService(name, service_id)
+    elif check_id:
+        command = DeregisterCheck(name, check_id)
+    return call.json(await write(call, command))
+
+
+def _addressed(call: Call, fields: Fields) -> Call:
+    """Return the call with the data centre that its body names, if any."""
+    if not (datacenter := fields.text("Datacenter")):
+        return call
+    options = evolve(call.options, datacenter=datacenter)
+    return evolve(call, options=options, catalog=call.site.catalog_for(options))
+
+
+async def datacenters(call: Call) -> Response:
+    """Return the names of the data centres, the nearest first."""
+    return call.json([one.name for one in await call.ask(Datacenters())])
+
+
+async def nodes(call: Call) -> Response:
+    """Return all nodes."""
+    request = Nodes(instances=False, near=near_of(call), node_meta=call.options.node_meta)
+    return await respond_list(call, request, iter, NODE_FIELDS, each=_node_of_view)
+
+
+def _node_of_view(view: NodeView) -> Json:
+    return node(view.node, agent=view.health is not None)
+
+
+async def services(call: Call) -> Response:
+    """Return the names of all services, each with the tags of its instances."""
+    passes = filter_of(call, CATALOG_SERVICE_FIELDS)
+    if passes is None:
+        found, headers = await read(call, Services(node_meta=call.options.node_meta))
+        return call.json(found, headers=headers)
+    views, headers = await read(call, Nodes(node_meta=call.options.node_meta))
+    tags: dict[str, set[str]] = {}
+
+    def collect(found: list[Any]) -> None:
+        for one in found:
+            tags.setdefault(one["ServiceName"], set()).update(one["ServiceTags"])
+
+    objects = (catalog_service(one) for view in views for one in view.instances)
+    await in_steps(objects, passes, collect)
+    return call.json({name: sorted(tags[name]) for name in sorted(tags)}, headers=headers)
+
+
+def lookup(call: Call) -> Lookup:
+    """Return the read of a service's instances, whatever their health."""
+    return Lookup(
+        call.part("service", missing="Missing service name"),
+        healthy=False,
+        near=near_of(call),
+        node_meta=call.options.node_meta,
+    )
+
+
+def with_tags(call: Call, found: Iterable[Instance]) -> Iterator[Instance]:
+    """Yield the instances with every `?tag`, in any case; other clusters (`?peer`) have none."""
+    wanted = {tag.lower() for tag in call.texts("tag") if tag}
+    for one in () if call.text("peer") else found:
+        if not wanted or wanted <= {tag.lower() for tag in one.service.tags}:
+            yield one
+
+
+async def instances(call: Call) -> Response:
+    """Return the instances of a service, whatever their health."""
+    return await respond_list(
+        call,
+        lookup(call),
+        lambda view: with_tags(call, view.instances),
+        CATALOG_SERVICE_FIELDS,
+        each=catalog_service,
+    )
+
+
+async def one_node(call: Call) -> Response:
+    """Return a node with its services by ID, or `null`."""
+    return await _node_with_services(call, by_id=True)
+
+
+async def services_of_node(call: Call) -> Response:
+    """Return a node with a list of its services."""
+    return await _node_with_services(call, by_id=False)
+
+
+async def _node_with_services(call: Call, *, by_id: bool) -> Response:
+    passes = filter_of(call, SERVICE_FIELDS)
+    name = await _name_of(call, call.part("node", missing="Missing node name"))
+    view, headers = await read(call, GetNode(name))
+    if view is None:
+        return call.json(None if by_id else {"Node": None, "Services": []}, headers=headers)
+    described, found = node_services(view)
+    listed: Any = list(filter(passes, found))
+    if by_id:
+        listed = {one["ID"]: one for one in listed}
+    return call.json({"Node": described, "Services": listed}, headers=headers)
+
+
+async def _name_of(call: Call, text: str) -> str:
+    """Return the name of the node that has this name, or else the only one whose ID begins so."""
+    if not ID_PREFIX.fullmatch(text):
+        return text
+    consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
+    if (await call.ask(GetNode(text, consistency=consistency))).value is not None:
+        return text
+    views = (await call.ask(Nodes(instances=False, consistency=consistency))).value
+    names = [one.node.name for one in views if one.node.id.lower().startswith(text.lower())]
+    return names[0] if len(names) == 1 else text
+
+
+async def none(call: Call) -> Response:
+    """Return an empty list: without a service mesh there are no proxies and gateways."""
+    _, headers = await read(call, lookup(call))
+    return call.json([], headers=headers)

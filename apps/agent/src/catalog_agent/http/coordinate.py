@@ -1,0 +1,72 @@
+"""Network coordinates, in round trip times: `/v1/coordinate/...`."""
+
+from __future__ import annotations
+
+from catalog.features.coordinates.table import Coordinates, SetCoordinates
+from catalog.features.coordinates.values import Coordinate
+from catalog.wan.requests import Datacenters, WanServer
+from catalog_agent.http.bodies import Fields, read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.registry import read, respond_list, write
+from catalog_agent.http.responses import Response
+from catalog_agent.http.to_json import COORDINATE_FIELDS, Json, coordinate
+
+ORIGIN = (0.0,) * 8
+"""The coordinate of a server before the first measurement."""
+
+
+async def datacenters(call: Call) -> Response:
+    """Return the servers' coordinates in the WAN pool, the nearest data centre first."""
+    return call.json(
+        [
+            {
+                "Datacenter": one.name,
+                "AreaID": "wan",
+                "Coordinates": [_wan_coordinate(server) for server in one.servers],
+            }
+            for one in await call.ask(Datacenters())
+        ]
+    )
+
+
+def _wan_coordinate(server: WanServer) -> Json:
+    name = server.member.name.removesuffix(f".{server.member.datacenter}")
+    point = server.coordinate
+    found = coordinate(Coordinate(name, ORIGIN) if point is None else Coordinate.of(name, point))
+    return {"Node": name, "Coord": found["Coord"]}
+
+
+async def nodes(call: Call) -> Response:
+    """Return the coordinates of all nodes that have one."""
+    return await respond_list(
+        call, Coordinates(), lambda found: map(coordinate, found), COORDINATE_FIELDS
+    )
+
+
+async def node(call: Call) -> Response:
+    """Return the coordinate of one node, in a list."""
+    name = call.part("node", missing="Missing node name")
+    found, headers = await read(call, Coordinates(name))
+    if not found:
+        raise HttpError(404, "")
+    return call.json([coordinate(one) for one in found], headers=headers)
+
+
+async def update(call: Call) -> Response:
+    """Store the coordinate of a node."""
+    fields = await read_fields(call)
+    await write(call, SetCoordinates((_coordinate(fields),)))
+    return Response()
+
+
+def _coordinate(fields: Fields) -> Coordinate:
+    place = fields.object("Coord")
+    return Coordinate(
+        fields.text("Node"),
+        place.reals("Vec"),
+        error=place.real("Error"),
+        adjustment=place.real("Adjustment"),
+        height=place.real("Height"),
+        segment=fields.text("Segment"),
+    )

@@ -1,0 +1,19 @@
+"""Features that do not exist here. They answer as Consul does when it has them disabled."""
+
+from __future__ import annotations
+
+from catalog_agent.http.endpoint import Call, Handler
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.responses import Response
+
+
+def _handler(status: int, text: str) -> Handler:
+    async def refuse(_: Call) -> Response:
+        raise HttpError(status, text)
+
+    return refuse
+
+
+connect = _handler(500, "Connect must be enabled in order to use this endpoint")
+config = _handler(500, "Config entries are not supported")
+peering = _handler(403, "peering is disabled")

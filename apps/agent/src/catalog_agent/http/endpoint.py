@@ -1,0 +1,117 @@
+"""A handler takes a `Call`, which has the request and the agent, and returns a response."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from random import Random
+from typing import Any, TypeAlias, TypeVar
+
+from attrs import define, field, frozen
+
+from catalog import Catalog, Request
+from catalog_agent.http.encodings import Encodings
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.options import Options, parse_bool, parse_number
+from catalog_agent.http.responses import Headers, Receive, Response, Scope, json_response
+
+T = TypeVar("T")
+
+
+@frozen
+class Site:
+    """The agent behind the interface."""
+
+    catalog: Catalog
+    name: str
+    """The name of the agent and of its node."""
+    datacenter: str
+    default_policy: str = "allow"
+    """See `AccessConfig.default_policy`; every response has it as a header."""
+    random: Random = field(factory=Random)
+    ui: bool = False
+    """True if the web page is served."""
+    dns_domain: str = "consul"
+    dns_address: tuple[str, int] | None = None
+    """The host and port of the DNS interface, if there is one."""
+    encodings: Encodings = field(factory=Encodings, init=False, eq=False, repr=False)
+
+    def catalog_for(self, options: Options) -> Catalog:
+        """Return the catalog with the token and the data centre of a request."""
+        here = self.catalog.with_token(options.token) if options.token else self.catalog
+        is_here = not options.datacenter or options.datacenter == self.datacenter
+        return here if is_here else here.at(str(options.datacenter))
+
+
+@define
+class Call:
+    """One request, and the agent that received it."""
+
+    site: Site
+    scope: Scope
+    receive: Receive
+    parts: Mapping[str, str]
+    """The part of the path that its route has in braces, by name."""
+    params: Mapping[str, Sequence[str]]
+    options: Options
+    catalog: Catalog
+    """See `Site.catalog_for`."""
+
+    @property
+    def datacenter(self) -> str:
+        """Return the data centre that the request is for."""
+        return self.options.datacenter or self.site.datacenter
+
+    @property
+    def is_here(self) -> bool:
+        """Return whether that is the agent's own data centre."""
+        return self.datacenter == self.site.datacenter
+
+    def ask(self, request: Request[T]) -> Awaitable[T]:
+        """Have the catalog answer a request."""
+        return self.catalog.ask(request)
+
+    def header(self, name: bytes) -> bytes:
+        """Return the value of a header, or nothing; its name is in lower case."""
+        value: bytes = dict(self.scope["headers"]).get(name, b"")
+        return value
+
+    def part(self, name: str, *, missing: str) -> str:
+        """Return a part of the path; `missing` is the error for an empty one."""
+        text = self.parts[name]
+        if not text:
+            raise HttpError(400, missing)
+        return text
+
+    def has(self, name: str) -> bool:
+        """Return whether the query string has a parameter, with or without a value."""
+        return name in self.params
+
+    def text(self, name: str) -> str:
+        """Return a parameter of the query string, or an empty text."""
+        return self.params[name][-1] if name in self.params else ""
+
+    def texts(self, name: str) -> tuple[str, ...]:
+        """Return all values of a parameter that may be repeated."""
+        return tuple(self.params.get(name, ()))
+
+    def number(self, name: str) -> int | None:
+        """Return a number of the query string; `None`: there is no such parameter.
+
+        Raises:
+            ValueError: it is not a number. An empty value is an error as well: in a condition such
+                as `?cas=` it means that the client's variable was empty.
+
+        """
+        return parse_number(self.text(name), what=name) if self.has(name) else None
+
+    def flag(self, name: str) -> bool:
+        """Return whether a parameter is present without a value, or true in Go's spelling."""
+        text = self.text(name)
+        return parse_bool(text, what=name) if text else name in self.params
+
+    def json(self, value: Any, *, headers: Headers | None = None, status: int = 200) -> Response:
+        """Return a value as JSON, formatted for people if the client asked for that."""
+        return json_response(value, headers=headers, status=status, pretty=self.options.pretty)
+
+
+Handler: TypeAlias = Callable[[Call], Awaitable[Response]]

@@ -1,0 +1,71 @@
+"""Encryption keys of gossip: `/v1/operator/keyring`. Responses contain fingerprints of keys only.
+
+In Consul, a data centre and the WAN pool share their keys. Here each has its own keyring, and
+`?wan` selects the one to change.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from contextlib import suppress
+from typing import Any
+
+from catalog.cluster.requests import ChangeKeyring, KeyAction, KeysReport
+from catalog.errors import NoPath
+from catalog_agent.http.bodies import read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.responses import Response
+
+
+async def listing(call: Call) -> Response:
+    """Return the number of agents that have each key, for the WAN pool and the data centre."""
+    rings = []
+    with suppress(HttpError, NoPath):  # the WAN pool has no keys, or does not exist
+        rings.append(_ring(call, await _ask(call, ChangeKeyring(wan=True)), wan=True))
+    rings.append(_ring(call, await _ask(call, ChangeKeyring()), wan=False))
+    return call.json(rings)
+
+
+def _ring(call: Call, report: KeysReport, *, wan: bool) -> dict[str, Any]:
+    return {
+        "WAN": wan,
+        "Datacenter": call.datacenter,
+        "Segment": "",
+        "Keys": dict(report.keys),
+        "PrimaryKeys": dict(report.primary),
+        "NumNodes": report.members,
+    }
+
+
+async def install(call: Call) -> Response:
+    """Add a key to the keyring of all agents."""
+    return await _change(call, KeyAction.INSTALL)
+
+
+async def use(call: Call) -> Response:
+    """Make a key the primary one, with which all agents encrypt."""
+    return await _change(call, KeyAction.USE)
+
+
+async def remove(call: Call) -> Response:
+    """Remove a key from the keyring of all agents."""
+    return await _change(call, KeyAction.REMOVE)
+
+
+async def _change(call: Call, action: KeyAction) -> Response:
+    text = (await read_fields(call)).text("Key")
+    try:
+        key = base64.b64decode(text, validate=True)
+    except (binascii.Error, ValueError) as error:
+        raise HttpError(400, f"Key is not valid base64: {error}; nothing was changed") from None
+    await _ask(call, ChangeKeyring(action, key, wan=call.flag("wan"), force=call.flag("force")))
+    return Response()
+
+
+async def _ask(call: Call, request: ChangeKeyring) -> KeysReport:
+    try:
+        return await call.ask(request)
+    except ValueError as error:  # the agent has no keys, or not this one: 500 in Consul
+        raise HttpError(500, str(error)) from None

@@ -1,0 +1,199 @@
+"""Operation of the servers: `/v1/operator/...`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from catalog import Consistency, Refusal
+from catalog.cluster.operator import (
+    GetAutopilotConfig,
+    Health,
+    HealthReport,
+    Peers,
+    RemovePeer,
+    ServerHealth,
+    TransferLeadership,
+)
+from catalog.cluster.requests import InspectCluster
+from catalog.cluster.settings import SetAutopilotConfig
+from catalog.config.autopilot import AutopilotConfig
+from catalog.features.services.queries import Nodes
+from catalog_agent.http.bodies import read_fields
+from catalog_agent.http.durations import format_duration
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.registry import read, write
+from catalog_agent.http.responses import Response
+
+SERF_STATUS: Final = {"alive": "alive", "differs": "alive", "lost": "failed", "left": "left"}
+MESH_KINDS: Final = (
+    "api-gateway",
+    "connect-proxy",
+    "ingress-gateway",
+    "mesh-gateway",
+    "terminating-gateway",
+)
+"""Kinds of services of Consul's service mesh; `usage` counts them apart."""
+SERVERS: Final = "consul"
+"""The service whose instances are the servers."""
+
+
+async def raft_configuration(call: Call) -> Response:
+    """Return the servers in Raft's configuration."""
+    consistency = Consistency.STALE if call.options.stale else Consistency.DEFAULT
+    await call.ask(InspectCluster())
+    report = await call.ask(Peers(consistency))
+    servers = [
+        {
+            "ID": peer.name,
+            "Node": peer.name,
+            "Address": peer.address,
+            "Leader": peer.leader,
+            "ProtocolVersion": "3",
+            "Voter": peer.voter,
+            "LastIndex": report.index,
+        }
+        for peer in report.peers
+    ]
+    return call.json({"Servers": servers, "Index": 0})
+
+
+async def remove_peer(call: Call) -> Response:
+    """Remove a server from Raft's configuration, by its name or address."""
+    name, address = call.text("id"), call.text("address")
+    if bool(name) == bool(address):
+        raise HttpError(400, "Must specify either ?id or ?address of the server, and not both")
+    report = await call.ask(Peers())
+    for peer in report.peers:
+        if peer.name == name or (address and peer.address == address):
+            await call.ask(RemovePeer(peer.name))
+            return Response()
+    raise HttpError(500, f"{name or address!r} was not found in the Raft configuration")
+
+
+async def transfer_leader(call: Call) -> Response:
+    """Transfer leadership to another server."""
+    await call.ask(TransferLeadership(call.text("id") or None))
+    return call.json({"Success": True})
+
+
+async def autopilot_health(call: Call) -> Response:
+    """Return the health of the servers; the status is 429 if one is not healthy."""
+    report = await call.ask(Health())
+    body = {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "Servers": [_server(one) for one in report.servers],
+    }
+    return call.json(body, status=200 if report.healthy else 429)
+
+
+def _server(one: ServerHealth) -> dict[str, Any]:
+    since = datetime.now(UTC) - timedelta(seconds=one.stable)
+    return {
+        "ID": one.name,
+        "Name": one.name,
+        "Address": one.address,
+        "SerfStatus": SERF_STATUS.get(one.standing, "none"),
+        "Version": "",
+        "Leader": one.leader,
+        "LastContact": "" if one.contact is None else format_duration(round(one.contact, 6)),
+        "LastTerm": one.term or 0,
+        "LastIndex": one.last_index or 0,
+        "Healthy": one.healthy,
+        "Voter": one.voter,
+        "StableSince": since.isoformat(timespec="seconds").replace("+00:00", "Z"),
+    }
+
+
+async def rules(call: Call) -> Response:
+    """Return the configuration of the autopilot."""
+    found = await call.ask(GetAutopilotConfig())
+    return call.json(
+        {
+            "CleanupDeadServers": found.config.remove_lost,
+            "LastContactThreshold": format_duration(found.config.contact_seconds_max),
+            "MaxTrailingLogs": found.config.trailing_entries_max,
+            "MinQuorum": found.config.voters_min,
+            "ServerStabilizationTime": format_duration(found.config.stable_seconds),
+            "RedundancyZoneTag": "",
+            "DisableUpgradeMigration": False,
+            "UpgradeVersionTag": "",
+            "CreateIndex": found.create_index,
+            "ModifyIndex": found.modify_index,
+        }
+    )
+
+
+async def set_rules(call: Call) -> Response:
+    """Change the configuration of the autopilot; a missing field gets its default, as in Consul."""
+    fields = await read_fields(call)
+    for name in ("RedundancyZoneTag", "UpgradeVersionTag"):
+        if fields.text(name):
+            raise HttpError(400, f"{name} is a Consul Enterprise feature; nothing was changed")
+    usual, now = AutopilotConfig(), (await call.ask(GetAutopilotConfig())).config
+    new = AutopilotConfig(
+        interval=now.interval,
+        remove_lost=fields.flag("CleanupDeadServers", usual.remove_lost),
+        contact_seconds_max=fields.duration("LastContactThreshold") or usual.contact_seconds_max,
+        trailing_entries_max=fields.number("MaxTrailingLogs", usual.trailing_entries_max),
+        voters_min=fields.number("MinQuorum", usual.voters_min),
+        stable_seconds=fields.duration("ServerStabilizationTime") or usual.stable_seconds,
+    )
+    command = SetAutopilotConfig(new, cas=call.number("cas"))
+    return call.json(await write(call, command, no={Refusal.CONFLICT}))
+
+
+async def autopilot_state(call: Call) -> Response:
+    """Return the health of the servers by name, with the leader and the voters."""
+    report = await call.ask(Health())
+    return call.json(_state(report))
+
+
+def _state(report: HealthReport) -> dict[str, Any]:
+    return {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "OptimisticFailureTolerance": report.failure_tolerance,
+        "Servers": {
+            one.name: _server(one)
+            | {
+                "NodeStatus": SERF_STATUS.get(one.standing, "none"),
+                "Status": "leader" if one.leader else "voter" if one.voter else "non-voter",
+                "NodeType": "voter",
+            }
+            for one in report.servers
+        },
+        "Leader": next((one.name for one in report.servers if one.leader), ""),
+        "Voters": [one.name for one in report.servers if one.voter],
+    }
+
+
+async def usage(call: Call) -> Response:
+    """Return the numbers of nodes, services and instances."""
+    await call.ask(InspectCluster())
+    views, headers = await read(call, Nodes())
+    found = [one.service for view in views for one in view.instances]
+    native = [one for one in found if '"Native":true' in one.extensions.get("Connect", "")]
+    kinds = Counter(one.kind for one in found)
+    counts = {
+        "Nodes": len(views),
+        "Services": len({one.name for one in found}),
+        "ServiceInstances": len(found),
+        "ConnectServiceInstances": {kind: kinds[kind] for kind in MESH_KINDS}
+        | {"connect-native": len(native)},
+        "BillableServiceInstances": sum(not one.kind and one.name != SERVERS for one in found),
+    }
+    body = {
+        "Usage": {call.datacenter: counts},
+        "Index": int(headers[b"x-consul-index"]),
+        "LastContact": 0,
+        "KnownLeader": headers[b"x-consul-knownleader"] == b"true",
+        "ConsistencyLevel": headers[b"x-consul-effective-consistency"].decode(),
+        "NotModified": False,
+        "Backend": 0,
+        "ResultsFilteredByACLs": False,
+    }
+    return call.json(body, headers=headers)

@@ -1,0 +1,90 @@
+"""Prepared queries: `/v1/query...`."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Any
+
+from catalog_agent.features.queries.requests import ExecuteQuery, ExplainQuery, GetQuery, Queries
+from catalog_agent.features.queries.table import DeleteQuery, SetQuery
+from catalog_agent.http.bodies import read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.from_json import query_of
+from catalog_agent.http.registry import read, write
+from catalog_agent.http.responses import Response
+from catalog_agent.http.to_json import health_entry, prepared_query
+from quorumkit.listeners import plain_host
+
+MISSING = "Missing query ID"
+
+
+async def create(call: Call) -> Response:
+    """Create a query."""
+    query = query_of(str(uuid.uuid4()), await read_fields(call))
+    await write(call, SetQuery(query))
+    return call.json({"ID": query.id})
+
+
+async def replace(call: Call) -> Response:
+    """Replace a query."""
+    query_id = call.part("query", missing=MISSING)
+    if (await call.ask(GetQuery(query_id))).value is None:
+        raise HttpError(404, "Query not found")
+    await write(call, SetQuery(query_of(query_id, await read_fields(call))))
+    return Response()
+
+
+async def delete(call: Call) -> Response:
+    """Delete a query."""
+    await write(call, DeleteQuery(call.part("query", missing=MISSING)))
+    return Response()
+
+
+async def listing(call: Call) -> Response:
+    """Return all queries."""
+    found, headers = await read(call, Queries())
+    return call.json([prepared_query(one) for one in found], headers=headers)
+
+
+async def one(call: Call) -> Response:
+    """Return one query, in a list."""
+    found, headers = await read(call, GetQuery(call.part("query", missing=MISSING)))
+    if found is None:
+        raise HttpError(404, "Query not found")
+    return call.json([prepared_query(found)], headers=headers)
+
+
+async def execute(call: Call) -> Response:
+    """Return the instances that a query finds, here or in another data centre."""
+    limit = call.number("limit") if call.text("limit") else None
+    client = call.scope.get("client")
+    request = ExecuteQuery(
+        call.part("query", missing=MISSING),
+        near=call.options.near or "",
+        address=plain_host(client[0]) if client else "",
+    )
+    result, headers = await read(call, request)
+    if result is None:
+        raise HttpError(404, "Query not found")
+    service = result.query.service
+    ttl = prepared_query(result.query)["DNS"]
+    body: dict[str, Any] = {
+        "Service": service.service,
+        "Nodes": [health_entry(one) for one in result.instances[: limit or None]],
+        "DNS": ttl,
+        "Datacenter": result.datacenter or call.datacenter,
+        "Failovers": result.failovers,
+        "Index": int(headers[b"x-consul-index"]),
+        "LastContact": int(headers[b"x-consul-lastcontact"]),
+        "KnownLeader": headers[b"x-consul-knownleader"] == b"true",
+    }
+    return call.json(body, headers=headers)
+
+
+async def explain(call: Call) -> Response:
+    """Return the query that a name stands for, with its template filled in."""
+    query, headers = await read(call, ExplainQuery(call.part("query", missing=MISSING)))
+    if query is None:
+        raise HttpError(404, "Query not found")
+    return call.json({"Query": prepared_query(query)}, headers=headers)

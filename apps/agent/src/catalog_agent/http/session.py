@@ -1,0 +1,113 @@
+"""Sessions: `/v1/session/...`."""
+
+from __future__ import annotations
+
+import uuid
+from typing import Any, Final
+
+import trio
+
+from catalog.cluster.requests import Info
+from catalog.errors import Refused
+from catalog.features.kv.locks import SETTLE_SECONDS
+from catalog.features.services.commands import UNKNOWN_NODE
+from catalog.features.sessions.table import (
+    CreateSession,
+    DestroySession,
+    GetSession,
+    RenewSession,
+    Sessions,
+)
+from catalog.features.sessions.values import LOCK_DELAY_SECONDS_MAX, Behaviour, Session
+from catalog_agent.http import field_names, to_json
+from catalog_agent.http.bodies import Fields, read_fields
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.registry import apply, read, respond_list, write
+from catalog_agent.http.responses import Response
+
+SECONDS_BELOW: Final = 1000
+"""A `LockDelay` below this number is in seconds, otherwise in nanoseconds."""
+TTL_SECONDS_MIN: Final = 10.0
+TTL_SECONDS_MAX: Final = 86400.0
+"""Consul's limits."""
+RETRY_SECONDS: Final = 0.1
+MISSING: Final = "Missing session"
+
+
+async def create(call: Call) -> Response:
+    """Create a session; every field has a default."""
+    fields = await read_fields(call)
+    node = fields.text("Node") or (
+        call.site.name if call.is_here else (await call.ask(Info())).name
+    )
+    new = Session(str(uuid.uuid4()), node, **_settings(fields))
+    # Clients begin as soon as there is a leader, which may not have registered this agent yet.
+    give_up = trio.current_time() + (0.0 if "Node" in fields else SETTLE_SECONDS)
+    while not (applied := await apply(call, CreateSession(new))).ok:
+        if applied.refusal != UNKNOWN_NODE or trio.current_time() >= give_up:
+            raise Refused(applied)
+        await trio.sleep(RETRY_SECONDS)
+    return call.json({"ID": new.id})
+
+
+def _settings(fields: Fields) -> dict[str, Any]:
+    fields.only(field_names.SESSION)
+    ttl = fields.duration("TTL") or None
+    if ttl is not None and not TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX:
+        # Clients recognise this error by Consul's status and words.
+        raise HttpError(500, f"Invalid Session TTL '{ttl:g}s', must be between [10s=24h0m0s]")
+    settings: dict[str, Any] = {"name": fields.text("Name"), "ttl": ttl}
+    behaviour = fields.text("Behavior")
+    if behaviour:
+        settings["behaviour"] = Behaviour(behaviour)
+    delay = fields.duration("LockDelay")
+    if delay is not None:
+        delay = delay if delay * 1e9 >= SECONDS_BELOW else delay * 1e9
+        settings["lock_delay"] = min(delay, LOCK_DELAY_SECONDS_MAX)
+    if "Checks" in fields or "NodeChecks" in fields:
+        both = fields.texts("NodeChecks") + fields.texts("Checks")
+        settings["node_checks"] = tuple(dict.fromkeys(both))
+    if "ServiceChecks" in fields:
+        settings["service_checks"] = tuple(
+            one.text("ID") for one in fields.objects("ServiceChecks")
+        )
+    return settings
+
+
+async def destroy(call: Call) -> Response:
+    """End a session; it is not an error if it does not exist."""
+    session = call.part("session", missing=MISSING)
+    return call.json(await write(call, DestroySession(session)))
+
+
+async def renew(call: Call) -> Response:
+    """Renew a session for another TTL."""
+    name = call.part("session", missing=MISSING)
+    session = await call.ask(RenewSession(name))
+    if session is None:
+        raise HttpError(404, f"Session id '{name}' not found")
+    return call.json([to_json.session(session)])
+
+
+async def info(call: Call) -> Response:
+    """Return a list with the session, or an empty list."""
+    session, headers = await read(call, GetSession(call.part("session", missing=MISSING)))
+    return call.json([] if session is None else [to_json.session(session)], headers=headers)
+
+
+async def of_node(call: Call) -> Response:
+    """Return the sessions of a node."""
+    node = call.part("node", missing="Missing node name")
+    return await _list(call, Sessions(node))
+
+
+async def listing(call: Call) -> Response:
+    """Return all sessions."""
+    return await _list(call, Sessions())
+
+
+async def _list(call: Call, request: Sessions) -> Response:
+    return await respond_list(
+        call, request, lambda found: map(to_json.session, found), to_json.SESSION_FIELDS
+    )

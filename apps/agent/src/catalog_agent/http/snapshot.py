@@ -1,0 +1,44 @@
+"""Snapshots of the whole registry: `/v1/snapshot`, in an archive of the same form as Consul's."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from catalog.errors import AccessDisabled, NoLeader, NoServers, ProtocolError
+from catalog.features.acl.requests import Policies
+from catalog_agent.http.bodies import read_bytes
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.responses import Response, Stream, read_headers
+from catalog_agent.snapshots import archived, index_of, restore, save
+
+SNAPSHOT_BYTES_MAX: Final = 256 * 1024 * 1024
+"""Size of an uploaded snapshot. It is checked in memory."""
+UPLOAD_SECONDS_MAX: Final = 600.0
+
+
+async def get(call: Call) -> Response:
+    """Return a snapshot, part by part; an interrupted download is not a valid gzip file."""
+    parts = save(call.catalog)
+    first = await anext(parts)  # errors up to here still become a status
+    return Stream(
+        parts=archived(first, parts),
+        headers=read_headers(index=index_of(first)),
+        media_type=b"application/x-gzip",
+    )
+
+
+async def put(call: Call) -> Response:
+    """Replace the whole registry with the contents of a snapshot, compressed or not."""
+    # Restoring needs more than this read. A stranger is refused before hundreds of MiB are held.
+    with suppress(AccessDisabled, NoLeader, NoServers):
+        await call.ask(Policies())
+    body = await read_bytes(
+        call, limit=SNAPSHOT_BYTES_MAX, what="Snapshot", seconds=UPLOAD_SECONDS_MAX
+    )
+    try:
+        await restore(call.catalog, body)
+    except ProtocolError as error:
+        raise HttpError(400, f"{error}; nothing was restored") from None
+    return Response()

@@ -1,0 +1,34 @@
+"""The leader and the voters: `/v1/status/...`."""
+
+from __future__ import annotations
+
+from catalog import Consistency
+from catalog.cluster.operator import Peer, Peers
+from catalog.errors import CatalogError, NoPath
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.responses import Response
+
+
+async def leader(call: Call) -> Response:
+    """Return the leader's address, or an empty text if there is no leader."""
+    return call.json(await leader_address(call))
+
+
+async def peers(call: Call) -> Response:
+    """Return the addresses of the voters; a server that has just started may not know them all."""
+    return call.json([peer.address for peer in await _peers(call) if peer.voter and peer.address])
+
+
+async def leader_address(call: Call) -> str:
+    """Return `host:port` of the leader; empty: there is no leader, or no server answers."""
+    return next((peer.address for peer in await _peers(call) if peer.leader), "")
+
+
+async def _peers(call: Call) -> tuple[Peer, ...]:
+    try:
+        report = await call.ask(Peers(Consistency.STALE))
+    except NoPath:
+        raise
+    except CatalogError:
+        return ()
+    return report.peers

@@ -1,0 +1,293 @@
+"""Transactions: `/v1/txn`. Up to 128 operations, of which all are done or none.
+
+Errors name the operations that failed, as Consul does: one that is not valid does not hide the
+errors of the others.
+"""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from catalog import BATCH_COMMANDS_MAX, Applied, Command, Transaction
+from catalog.features.kv.commands import (
+    LOCK_DELAYED,
+    UNKNOWN_KEY,
+    Acquire,
+    DeleteKey,
+    ExpectAbsent,
+    ExpectHolder,
+    ExpectIndex,
+    PutKey,
+    ReadKey,
+    ReadTree,
+    Release,
+)
+from catalog.features.kv.values import VALUE_BYTES_MAX, KeyValue
+from catalog.features.services.commands import (
+    DeregisterCheck,
+    DeregisterNode,
+    DeregisterService,
+    ReadCheck,
+    ReadNode,
+    ReadService,
+    RegisterCheck,
+    RegisterNode,
+    RegisterService,
+)
+from catalog.features.services.queries import Nodes
+from catalog.features.services.values import Instance, NodeCheck
+from catalog.features.sessions.table import DestroySession
+from catalog_agent.http import field_names, to_json
+from catalog_agent.http.bodies import Fields, read_list
+from catalog_agent.http.endpoint import Call
+from catalog_agent.http.errors import HttpError
+from catalog_agent.http.from_json import check_state_of, node_of, service_of
+from catalog_agent.http.registry import apply
+from catalog_agent.http.responses import Response
+
+READS: Final = (ReadKey, ReadTree)
+NEVER: Final = ExpectIndex("invalid operation", 2**63)
+"""Takes the place of an operation that is not valid: no key has this index, so the transaction
+fails, and the errors of the other operations are found as well."""
+
+
+async def commit(call: Call) -> Response:
+    """Do all operations, or return the errors of those that failed."""
+    operations = await read_list(call, "Operation")
+    if len(operations) > BATCH_COMMANDS_MAX:
+        raise HttpError(
+            413,
+            f"Transaction contains too many operations ({len(operations)} > {BATCH_COMMANDS_MAX})",
+        )
+    if not operations:
+        return call.json({"Results": None, "Errors": None})
+    _check_size(operations)
+    names = await _names_by_id(call, operations)
+    steps: list[Command[Any]] = []
+    invalid: dict[int, str] = {}
+    for at, operation in enumerate(operations):
+        try:
+            steps.append(_step(operation, call.datacenter, names))
+        except (HttpError, ValueError, TypeError) as error:
+            steps.append(NEVER)
+            invalid[at] = str(error)
+    applied = await apply(call, Transaction(steps))
+    if not applied.ok:
+        return call.json({"Results": None, "Errors": _errors(steps, applied, invalid)}, status=409)
+    results = [
+        result
+        for step, part in zip(steps, applied.parts, strict=True)
+        for result in _results(step, part.values)
+    ]
+    reads_only = all(step.reads_only for step in steps)
+    return call.json({"Results": results if results or reads_only else None, "Errors": None})
+
+
+def _check_size(operations: tuple[Fields, ...]) -> None:
+    """Refuse large values in the words by which OpenTofu and Vault know that they must be split."""
+    size = 0
+    for operation in operations:
+        with suppress(HttpError):  # it becomes the error of this operation
+            size += len(operation.object("KV").text("Value").rstrip("=")) * 3 // 4
+    if size > VALUE_BYTES_MAX:
+        raise HttpError(
+            413,
+            f"Value exceeds the limit: the values ({size} bytes together) are too large, "
+            f"max size: {VALUE_BYTES_MAX} bytes; nothing was written",
+        )
+
+
+def _errors(
+    steps: list[Command[Any]], applied: Applied, invalid: Mapping[int, str]
+) -> list[to_json.Json]:
+    found = []
+    delayed = any(part.refusal == LOCK_DELAYED for part in applied.parts)
+    for at, part in enumerate(applied.parts):
+        # Consul looks at lock delays first, and then tries no operation.
+        if part.ok or (delayed and part.refusal != LOCK_DELAYED and at not in invalid):
+            continue
+        step, text = steps[at], invalid.get(at, part.detail)
+        if part.refusal == UNKNOWN_KEY and isinstance(step, ReadKey):
+            text = f'key "{step.key}" doesn\'t exist'  # Consul's words
+        found.append({"OpIndex": at, "What": text})
+    return found or [{"OpIndex": 0, "What": applied.detail}]
+
+
+def _results(step: Command[Any], values: tuple[Any, ...]) -> list[to_json.Json]:
+    """Return the results of one operation; Consul has none for those that delete something."""
+    if isinstance(step, ReadKey) and not step.required and not values:
+        return [{"KV": to_json.key_value(KeyValue(step.key, b""))}]
+    return [_result(value, with_value=isinstance(step, READS)) for value in values]
+
+
+def _result(value: Any, *, with_value: bool) -> to_json.Json:
+    match value:
+        case KeyValue():
+            return {"KV": to_json.key_value(value, value=with_value)}
+        case Instance():
+            return {"Service": to_json.node_service(value)}
+        case NodeCheck():
+            found = to_json.node_check(value)
+            return {"Check": found | {"ServiceTags": found["ServiceTags"] or None}}
+        case _:
+            return {"Node": to_json.node(value.node, agent=value.health is not None)}
+
+
+async def _names_by_id(call: Call, operations: tuple[Fields, ...]) -> dict[str, str]:
+    """Return the names of nodes by ID, if an operation names a node by its ID alone."""
+    inner = [one.object("Node").object("Node") for one in operations if "Node" in one]
+    if all(one.text("Node") or not one.text("ID") for one in inner):
+        return {}
+    views = (await call.ask(Nodes(instances=False))).value
+    return {view.node.id: view.node.name for view in views if view.node.id}
+
+
+def _step(operation: Fields, datacenter: str, names: Mapping[str, str]) -> Command[Any]:
+    """Return an operation as a step of a transaction.
+
+    Raises:
+        HttpError: the operation is not valid.
+        ValueError: the value of a field is not valid.
+
+    """
+    readers = KINDS | {"Node": partial(_node, datacenter=datacenter, names=names)}
+    for kind, read in readers.items():
+        if kind in operation:
+            fields = operation.object(kind)
+            verb = fields.text("Verb")
+            step = read(verb, fields)
+            if step is None:
+                raise HttpError(400, f"unknown {kind} verb {verb[:40]!r}")
+            return step
+    raise HttpError(400, f"one of {', '.join(readers)} must be given")
+
+
+def _kv(verb: str, fields: Fields) -> Command[Any] | None:
+    key, flags = fields.text("Key"), fields.number("Flags")
+    match verb:
+        case "set":
+            return PutKey(key, _value(fields), flags=flags)
+        case "cas":
+            return PutKey(key, _value(fields), flags=flags, cas=fields.number("Index"))
+        case "lock":
+            return Acquire(key, _value(fields), _session_of(fields), flags=flags)
+        case "unlock":
+            return Release(key, _value(fields), _session_of(fields), flags=flags)
+        case "get":
+            return ReadKey(key)
+        case "get-or-empty":
+            return ReadKey(key, required=False)
+        case "get-tree":
+            return ReadTree(key)
+        case "check-index":
+            if not fields.number("Index"):  # to `ExpectIndex`, 0 would mean that it is absent
+                raise HttpError(400, f"failed to check index: key {key!r} does not have index 0")
+            return ExpectIndex(key, fields.number("Index"))
+        case "check-session":
+            return ExpectHolder(key, _session_of(fields))
+        case "check-not-exists":
+            return ExpectAbsent(key)
+        case "delete":
+            return DeleteKey(key)
+        case "delete-tree":
+            return DeleteKey(key, recurse=True)
+        case "delete-cas":
+            return DeleteKey(key, cas=fields.number("Index"))
+        case _:
+            return None
+
+
+def _session_of(fields: Fields) -> str:
+    session = fields.text("Session")
+    if not session:
+        raise HttpError(400, "missing session")
+    return session
+
+
+def _value(fields: Fields) -> bytes:
+    try:
+        return base64.b64decode(fields.text("Value"), validate=True)
+    except (binascii.Error, ValueError) as error:
+        raise HttpError(400, f"Value is not valid base64: {error}") from None
+
+
+def _node(
+    verb: str, fields: Fields, *, datacenter: str, names: Mapping[str, str]
+) -> Command[Any] | None:
+    inner = fields.object("Node")
+    inner.only(field_names.NODE)
+    name, node_id = inner.text("Node"), inner.text("ID")
+    if not name:
+        if node_id not in names:
+            raise HttpError(400, f"node with ID {node_id!r} doesn't exist")
+        name = names[node_id]
+    index = inner.number("ModifyIndex")
+    match verb:
+        case "get":
+            return ReadNode(name)
+        case "set":
+            return RegisterNode(node_of(inner, name, datacenter=datacenter))
+        case "cas":
+            return RegisterNode(node_of(inner, name, datacenter=datacenter), cas=index)
+        case "delete":
+            return DeregisterNode(name)
+        case "delete-cas":
+            return DeregisterNode(name, cas=index)
+        case _:
+            return None
+
+
+def _service(verb: str, fields: Fields) -> Command[Any] | None:
+    node, inner = fields.text("Node"), fields.object("Service")
+    service_id = inner.text("ID") or inner.text("Service")
+    index = inner.number("ModifyIndex")
+    match verb:
+        case "get":
+            return ReadService(node, service_id)
+        case "set":
+            return RegisterService(node, service_of(inner), keep_checks=True)
+        case "cas":
+            return RegisterService(node, service_of(inner), cas=index, keep_checks=True)
+        case "delete":
+            return DeregisterService(node, service_id)
+        case "delete-cas":
+            return DeregisterService(node, service_id, cas=index)
+        case _:
+            return None
+
+
+def _check(verb: str, fields: Fields) -> Command[Any] | None:
+    inner = fields.object("Check")
+    node, check_id = inner.text("Node"), inner.text("CheckID")
+    index = inner.number("ModifyIndex")
+    match verb:
+        case "get":
+            return ReadCheck(node, check_id)
+        case "set":
+            return RegisterCheck(node, check_state_of(inner, node), inner.text("ServiceID"))
+        case "cas":
+            state = check_state_of(inner, node)
+            return RegisterCheck(node, state, inner.text("ServiceID"), cas=index)
+        case "delete":
+            return DeregisterCheck(node, check_id)
+        case "delete-cas":
+            return DeregisterCheck(node, check_id, cas=index)
+        case _:
+            return None
+
+
+def _session(verb: str, fields: Fields) -> Command[Any] | None:
+    return DestroySession(fields.object("Session").text("ID")) if verb == "delete" else None
+
+
+KINDS: Final[dict[str, Callable[[str, Fields], Command[Any] | None]]] = {
+    "KV": _kv,
+    "Service": _service,
+    "Check": _check,
+    "Session": _session,
+}

@@ -1,0 +1,87 @@
+"""The data that the web page, `catalog top` and `catalog history` share, in its JSON form."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+
+import trio
+from attrs import evolve
+from cattrs import Converter
+
+from catalog import Catalog
+from catalog.cluster.operator import Health, ServerHealth
+from catalog.errors import CatalogError
+from catalog_agent.features.history.requests import Overview, OverviewReport
+from quorumkit.addresses import format_address
+
+HEALTH_SECONDS_MAX: Final = 0.25
+"""A leader that takes longer may have failed, and the overview must not wait for the next one."""
+
+to_json: Final = Converter().unstructure
+
+
+async def load_overview(catalog: Catalog, request: Overview) -> dict[str, Any]:
+    """Return the fields of `OverviewReport`, and `servers` with role, term and replication lag.
+
+    Each node also has `endpoint`: its address with the port, if that is known.
+    """
+    report = await catalog.ask(request)
+    health: dict[str, ServerHealth] = {}
+    if report.operator and report.leader is not None:
+        with trio.move_on_after(HEALTH_SECONDS_MAX), suppress(CatalogError):
+            found = await catalog.ask(Health())
+            health = {one.name: one for one in found.servers}
+            # The leader also knows the servers that are alive but do not keep up.
+            tolerance = min(report.failure_tolerance or 0, max(0, found.failure_tolerance))
+            report = evolve(report, failure_tolerance=tolerance)
+    overview = to_json(report)
+    for node in overview["nodes"]:
+        host, port = node["address"], node["port"]
+        node["endpoint"] = host if port is None else format_address((host, port))
+    return {**overview, "servers": _servers(report, health)}
+
+
+def _servers(report: OverviewReport, health: dict[str, ServerHealth]) -> list[dict[str, Any]]:
+    """Describe the servers; figures that only the leader knows may be `None`."""
+    last = max((one.last_index or 0 for one in health.values()), default=0)
+    found = []
+    for node in report.nodes:
+        if node.role != "server":
+            continue
+        one = health.get(node.name)
+        if node.health in ("failed", "left"):
+            role = node.health
+        elif node.name == report.leader:
+            role = "leader"
+        elif report.leader is None:
+            role = "electing"
+        elif one is not None and not one.healthy:
+            role = "unhealthy"
+        else:
+            role = "follower" if one is None or one.voter else "learner"
+        found.append(
+            {
+                "name": node.name,
+                "role": role,
+                "voter": one.voter if one else not health and role != "left",
+                "term": report.term if role == "leader" else one and one.term,
+                "lag": last - one.last_index if one and one.last_index else None,
+                "contact": one and one.contact,
+            }
+        )
+    return found
+
+
+def parse_time(text: str) -> int:
+    """Return a time in ISO 8601 as milliseconds since 1970; without a zone it is local time.
+
+    Raises:
+        ValueError: the text is not in this format.
+
+    """
+    try:
+        return round(datetime.fromisoformat(text).timestamp() * 1000)
+    except (ValueError, OverflowError):
+        raise ValueError(f"{text[:40]!r} is not a time such as 2026-03-01T14:02:10Z") from None

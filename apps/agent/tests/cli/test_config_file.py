@@ -1,0 +1,131 @@
+"""The configuration file."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from attrs import evolve
+
+import rumor
+from catalog.config import JOIN_SECONDS
+from catalog.config.agent import AgentConfig
+from catalog.config.autopilot import AutopilotConfig
+from catalog.errors import ConfigError
+from catalog.features.services.checks import HttpCheck, TtlCheck
+from catalog.features.services.values import Service
+from catalog_agent.cli.config_file import Settings, load_settings, parse_settings
+from catalog_agent.dns.settings import DnsSettings
+
+TEXT = """
+name = "s1"
+server = true
+data_dir = "/var/lib/catalog"
+join = ["10.0.0.2:8300"]
+hold = 3
+log_level = "warning"
+http = "127.0.0.1:8500"
+
+[dns_settings]
+recursors = ["10.0.0.1:53"]
+only_passing = true
+
+[meta]
+rack = "r1"
+
+[autopilot]
+stable_seconds = 30
+
+[[service]]
+name = "web"
+port = 80
+tags = ["blue"]
+
+  [[service.check]]
+  type = "http"
+  url = "http://127.0.0.1/health"
+  interval = 5
+
+  [[service.check]]
+  type = "ttl"
+  ttl = 15
+
+[[service]]
+name = "db"
+"""
+
+
+def test_a_file_can_contain_all_settings():
+    """Simple settings are keys, and nested settings are tables."""
+    checks = (HttpCheck("http://127.0.0.1/health", interval=5), TtlCheck(15))
+    config = AgentConfig(
+        "s1",
+        server=True,
+        data_dir="/var/lib/catalog",
+        join=["10.0.0.2:8300"],
+        retry_join=JOIN_SECONDS,
+        hold=3,
+        meta={"rack": "r1"},
+        autopilot=AutopilotConfig(stable_seconds=30),
+    )
+
+    assert parse_settings(TEXT) == Settings(
+        config,
+        (Service("web", port=80, tags=["blue"], checks=checks), Service("db")),
+        log_level="warning",
+        http="127.0.0.1:8500",
+        dns_settings=DnsSettings(recursors=("10.0.0.1:53",), only_passing=True),
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("", "name"),
+        ("name = 'a'\nnmae = 'b'", "no setting 'nmae'"),
+        ("name = 'a'\nhold = 'x'", "the file"),
+        ("name = 'a'\nlog_level = 'loud'", "log_level must be one of"),
+        ("name = 'a'\nservice = 7", r"write \[\[service\]\]"),
+        ("name = 'a'\n[autopilot]\nspeed = 1", r"\[autopilot\] has no setting 'speed'"),
+        ("name = 'a'\n[raft]\nheartbeat = -1.0", r"\[raft\]: heartbeat"),
+        ("name = 'a'\n[gossip]\nprobe_interval = 0.0", r"\[gossip\]: probe_interval"),
+        ("name = 'a'\n[dns_settings]\ndomain = '.'", r"\[dns_settings\]: dns domain"),
+        ("name = 'a'\nautopilot = 3", r"\[autopilot\] must be a table"),
+        ("name = 'a'\n[[service]]\nport = 80", r"\[\[service\]\]"),
+        ("name = 'a'\n[[service]]\nname = 'w'\n[[service.check]]\ntype = 'x'", "type must be one"),
+        ("name = 'a'\n[[service]]\nname = 'w'\n[[service.check]]\ntype = 'ttl'", "ttl"),
+        ("name = 'a'\n[[service]]\nname = 'w'\n[[service]]\nname = 'w'", "two services"),
+    ],
+)
+def test_an_invalid_setting_is_named(text, says):
+    """A misspelt name is never ignored silently."""
+    with pytest.raises(ConfigError, match=says):
+        parse_settings(text)
+
+
+def test_the_file_is_named(tmp_path: Path):
+    """The error names a file that is missing, not TOML, or not text."""
+    for content in (None, b"name =", b"\xff"):
+        path = tmp_path / "agent.toml"
+        if content is not None:
+            path.write_bytes(content)
+        with pytest.raises(ConfigError, match=r"agent\.toml"):
+            load_settings(path)
+
+
+def test_what_needs_a_restart_is_listed():
+    """Every change needs a restart, except those of the log level and the services."""
+    old = parse_settings(TEXT)
+    new = evolve(old, services=(), log_level="info", http=None, config=evolve(old.config, hold=4))
+
+    assert ("hold", "http") == old.fixed(new)
+
+
+def test_gossip_between_data_centres_begins_with_settings_of_its_own():
+    """Omitted settings get the WAN defaults, not the LAN ones."""
+    config = parse_settings('name = "s1"\n[gossip_wan]\nprobe_interval = 4.5').config
+
+    assert evolve(rumor.Config.wan(), probe_interval=4.5) == config.gossip_wan
+    assert rumor.Config.lan() == config.gossip
+    with pytest.raises(ConfigError, match=r"\[gossip_wan\] must be a table"):
+        parse_settings('name = "s1"\ngossip_wan = 3')

@@ -1,0 +1,191 @@
+"""`catalog import-consul`, with recorded answers of Consul 1.7.3 (status and body, by path)."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from pathlib import Path
+
+import httpx
+import pytest
+import trustme
+from attrs import evolve
+from starlette.responses import Response
+
+from catalog import STANDARD, PermissionDenied, Status
+from catalog.api import ScopedCatalog
+from catalog.config.access import AccessConfig
+from catalog.features.acl.requests import ResolveToken, Tokens
+from catalog.testing import open_cluster
+from catalog_agent.cli import main
+from catalog_agent.cli.connection import Local
+from catalog_agent.cli.consul import ITEMS_MAX, Consul, open_consul
+from catalog_agent.cli.import_consul import Copy
+from catalog_agent.exit_status import Failure
+from catalog_agent.http.server import serve_http
+from catalog_agent.http.settings import HttpSettings
+
+SECRET = "22222222-2222-2222-2222-222222222222"
+ALL = {"policies": 1, "roles": 1, "tokens": 4, "nodes": 2, "queries": 2, "keys": 4}
+
+
+@pytest.fixture
+def answers(monkeypatch):
+    """The recorded answers, which all HTTP requests get."""
+    answers = json.loads(Path(__file__).with_name("consul-1.7.3.json").read_text())
+
+    async def answer(_transport, request: httpx.Request) -> httpx.Response:
+        status, body = answers[request.url.raw_path.decode()]
+        if callable(body):
+            status, body = body(json.loads(request.content))
+        return httpx.Response(status, json=body)
+
+    monkeypatch.setattr(httpx.AsyncHTTPTransport, "handle_async_request", answer)
+    return answers
+
+
+@pytest.fixture
+async def node(autojump_clock):
+    """A registry with access control."""
+    acl = AccessConfig(enabled=True, default_policy="deny", initial_management="root", agent="root")
+    async with open_cluster(
+        *STANDARD, servers=1, clients=0, configure=lambda config: evolve(config, acl=acl)
+    ) as cluster:
+        yield ScopedCatalog(cluster.nodes["s1"])
+
+
+@pytest.fixture
+def root(node):
+    """The same, for its management token."""
+    return node.with_token("root")
+
+
+@pytest.fixture
+def run(answers, root, capsys):
+    """Run an import; return its report."""
+
+    async def run(*, dry_run: bool = False):
+        async with httpx.AsyncClient(base_url="http://consul", verify=False) as http:
+            consul = Consul(http)
+            await consul.check_token()
+            copy = Copy(root, consul, dry_run=dry_run)
+            await copy.run()
+        copy.show(Local(json=True))
+        output, progress = capsys.readouterr()
+        assert "keys: {0} of {0}".format(len(answers["/v1/kv/?keys"][1])) in progress
+        return json.loads(output)
+
+    return run
+
+
+async def test_data_and_tokens_work_as_they_did_in_consul(autojump_clock, run, node, root):
+    """What cannot be copied is listed."""
+    report = await run()
+
+    assert ALL == report["copied"]
+    omitted = [one["kind"] for one in report["omitted"]]
+    assert ["intentions", "locks", "nodes", "queries", "sessions"] == omitted
+    assert ["legacy" in one["why"] for one in report["failed"]] == [True]
+    assert b"\x00\xff\x80" == (await root.get("bin/a b?ä")).value
+    app = node.with_token(SECRET)
+    assert f"{SECRET[:-1]}0" == (await app.ask(ResolveToken())).token.accessor
+    assert 2**64 - 1 == (await app.get("app/config")).flags
+    with pytest.raises(PermissionDenied):
+        await app.get("leader")
+    (instance,) = (await root.execute_query("nearest-db")).instances
+    assert ("10.0.0.7", Status.WARNING) == (instance.address, instance.status)
+    assert {"db-up", "ping"} == {one.id for one in instance.all_checks}
+
+
+async def test_only_differences_are_written_and_none_in_a_dry_run(autojump_clock, run, root):
+    """So the import can be repeated."""
+    tokens = await root.read(Tokens())
+    assert ALL == (await run(dry_run=True))["copied"]
+    assert (None, tokens) == (await root.get("leader"), await root.read(Tokens()))
+    await run()
+    await root.put("leader", b"other")
+
+    assert dict.fromkeys(ALL, 0) | {"keys": 1} == (await run())["copied"]
+    assert ALL == (await run())["unchanged"]
+
+
+async def test_a_copy_that_reads_differently_is_a_failure(autojump_clock, run, root, monkeypatch):
+    """Here each key is lost after it was written."""
+    read = root.read
+
+    async def forget(query):
+        return None if hasattr(query, "key") else await read(query)
+
+    monkeypatch.setattr(root, "read", forget)
+    assert 4 == [one["kind"] for one in (await run())["failed"]].count("keys")
+
+
+async def test_a_consul_without_access_control_is_copied(autojump_clock, run, answers):
+    """It refuses all questions about tokens."""
+    answers |= {path: (401, "ACL support disabled") for path in answers if "/acl/" in path}
+
+    assert {"nodes": 2, "queries": 2, "keys": 4} == (await run())["copied"]
+
+
+async def test_keys_are_read_in_transactions_that_consul_accepts(autojump_clock, run, answers):
+    """One key is deleted meanwhile. The name of another is not UTF-8, which is a failure."""
+    keys = [f"key/{number}" for number in range(ITEMS_MAX + 2)]
+    missing = ["deleted", "not\N{REPLACEMENT CHARACTER}text"]
+
+    def transaction(operations):
+        names = [one["KV"]["Key"] for one in operations]
+        assert len(names) <= 64
+        errors = [
+            {"OpIndex": at, "What": f'key "{name}" doesn\'t exist'}
+            for at, name in enumerate(names)
+            if name in missing
+        ]
+        rows = [{"KV": {"Key": name, "Flags": 0, "Value": None}} for name in names]
+        return (409, {"Errors": errors}) if errors else (200, {"Results": rows})
+
+    answers |= {"/v1/kv/?keys": (200, missing + keys), "/v1/txn": (200, transaction)}
+    report = await run()
+
+    assert len(keys) == report["copied"]["keys"]
+    listed = report["omitted"], report["failed"]
+    assert missing == [one["name"] for some in listed for one in some if one["kind"] == "keys"]
+
+
+async def test_an_invalid_row_does_not_stop_the_import(autojump_clock, run, answers):
+    """Here a query has a field of a later Consul."""
+    answers["/v1/query"][1][1]["Service"]["Peer"] = "other"
+    report = await run()
+
+    assert ALL | {"queries": 1} == report["copied"]
+    assert "Service.Peer is not supported" in report["failed"][0]["why"]
+
+
+async def test_consul_is_reached_with_tls_and_a_client_certificate(nursery, tmp_path):
+    """An error says what is wrong with the certificate."""
+    authority, ca, own = trustme.CA(), tmp_path / "ca.pem", tmp_path / "own.pem"
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
+    serve = partial(serve_http, settings=HttpSettings(tls_cert=own, tls_key=own, tls_client_ca=ca))
+    _, port = await nursery.start(
+        serve, Response("ACL support disabled", 401), "https://127.0.0.1:0"
+    )
+
+    async def connect(trusted, certificate) -> None:
+        async with open_consul(f"127.0.0.1:{port}", None, trusted, certificate, certificate):
+            pass
+
+    await connect(ca, own)
+    with pytest.raises(Failure, match="--consul-cert"):
+        await connect(ca, None)
+    with pytest.raises(Failure, match="certificate verify failed"):
+        await connect(None, own)
+
+
+@pytest.mark.parametrize("holder", ["nobody", SECRET])
+def test_a_token_that_may_not_see_everything_is_refused(answers, holder, capsys):
+    """Consul would silently leave out keys."""
+    suffix = f" as {holder}"
+    answers |= {path.removesuffix(suffix): one for path, one in answers.items() if suffix in path}
+
+    assert 1 == main(["import-consul", "--from", "consul:8500"])
+    assert "global-management" in capsys.readouterr().err

@@ -1,0 +1,29 @@
+"""The overview includes the services with gossip replication."""
+
+from __future__ import annotations
+
+import pytest
+import trio
+
+from catalog import Service, TtlCheck
+from catalog_agent.features.history.requests import Overview
+
+
+@pytest.mark.parametrize("serverless", [False, True])
+async def test_a_gossip_instance_wakes_the_overview_and_counts_once(agents, nursery, serverless):
+    """Both the local agent and its server know the instance."""
+    settings = {"serverless": True} if serverless else {"server": True, "bootstrap_expect": 1}
+    first = await agents.start("a", **settings)
+    second = await agents.start("b", join=[first.address], serverless=serverless)
+    if not serverless:
+        await second.register(Service("web"))
+    report = await second.ask(Overview())
+
+    nursery.start_soon(first.register, Service("web", checks=[TtlCheck(9)], replication="gossip"))
+    with trio.fail_after(60):
+        while not any(one.service for one in report.problems):
+            report = await second.ask(Overview(report.version, 600))
+
+    web = report.services[0]
+    assert ("web", 0 if serverless else 1, 1) == (web.name, web.passing, web.critical)
+    assert serverless == report.serverless

@@ -1,0 +1,50 @@
+"""The figures at the top of the web page and of `catalog top`."""
+
+from __future__ import annotations
+
+import trio
+
+from catalog import STANDARD, MemberHealth, Service, Status, TtlCheck
+from catalog.api import ScopedCatalog
+from catalog.testing import open_cluster
+from catalog_agent.cli.monitoring import screen
+from catalog_agent.features.history.overview import member_problems
+from catalog_agent.features.history.requests import Overview
+from catalog_agent.monitoring import load_overview
+
+
+async def test_the_overview_has_the_failure_tolerance_and_the_ports(autojump_clock):
+    """One of three servers may fail, and then none."""
+    async with open_cluster(*STANDARD, servers=3, clients=0) as cluster:
+        node = cluster.nodes["s1"]
+        await trio.sleep(12)
+        before = screen(await load_overview(ScopedCatalog(node), Overview()))
+        await cluster.crash("s3")
+        await trio.sleep(6)
+        after = await node.ask(Overview())
+
+    assert before[0].endswith("servers that may still fail: 1")
+    assert any(node.address in line for line in before)
+    assert 0 == after.failure_tolerance
+
+
+async def test_a_problem_names_three_failing_instances_and_counts_the_rest(autojump_clock):
+    """The worst one comes first, with its cause."""
+    statuses = [Status.PASSING, Status.WARNING, *[Status.CRITICAL] * 4]
+    async with open_cluster(*STANDARD, servers=1, clients=0) as cluster:
+        agent = ScopedCatalog(cluster.nodes["s1"])
+        for name, status in zip("abcdef", statuses, strict=True):
+            await agent.register(Service("web", id=name, checks=[TtlCheck(60, status=status)]))
+        await trio.sleep(1)
+        (problem,) = (await agent.ask(Overview())).problems
+
+    assert "service web: 5 of 6 instances failing" == problem.text
+    assert problem.cause.startswith("c on s1: ")
+    assert problem.cause.endswith("; also failing: d on s1, e on s1 and 2 more")
+
+
+def test_the_problem_of_a_failed_node_says_what_to_do():
+    """It stays on the page until the node returns or is given up."""
+    (problem,) = member_problems("s3", MemberHealth.FAILED)
+
+    assert "catalog force-leave" in problem.cause

@@ -1,0 +1,46 @@
+"""Agents report a full disk, lossy links and the reason of a crash."""
+
+from __future__ import annotations
+
+import shutil
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+
+from catalog.certificate_expiry import CertificateExpiry
+from catalog_agent.features.history.problems import LOOK_SECONDS, ProblemReports
+
+
+def reporter(lost, directory=None):
+    sent = []
+
+    async def ask(request: Any) -> Any:
+        sent.append([one.text for one in request.problems])
+        return True
+
+    gossip: Any = SimpleNamespace(name="a", lost_probes=lambda: lost)
+    return ProblemReports(gossip, ask, directory, 1.0, CertificateExpiry("a", lambda: 1.0)), sent
+
+
+async def test_a_lossy_link_is_reported_when_it_begins_and_ends(autojump_clock, nursery):
+    """Single lost probes are normal, and do not end a reported problem either."""
+    lost = {}
+    reports, sent = reporter(lost)
+    nursery.start_soon(reports.run)
+    await trio.sleep(1)
+    for count in (2, 3, 1, 3, 0):
+        lost.clear()
+        lost |= {"b": (count, 16)} if count else {}
+        await trio.sleep(LOOK_SECONDS)
+
+    assert [[], ["the link from a to b loses packets"], []] == sent
+
+
+async def test_a_server_that_stops_reports_its_disk(tmp_path, monkeypatch, mock_clock):
+    """The disk may have filled up since the last look."""
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: (10**9, 10**9, 0))
+    reports, sent = reporter({}, tmp_path)
+    await reports.report_failure(OSError("no space is left"))
+
+    assert [["the disk of a is full", "a had to stop"]] == sent

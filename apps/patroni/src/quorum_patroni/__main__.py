@@ -1,0 +1,99 @@
+"""Install the `quorum` store into Patroni, validate a configuration, or run a witness."""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import sys
+from collections.abc import Sequence
+from importlib.util import find_spec
+from pathlib import Path
+
+import trio
+
+from quorum import ConfigError, QuorumError, open_replica
+from quorum.batteries import Leases
+from quorum.settings import Settings
+from quorum_patroni.settings import server_settings
+from quorumkit.system import STOP_SIGNALS
+
+MODULE = '''"""Written by `python -m quorum_patroni install`. Delete this file to uninstall."""
+
+from quorum_patroni.dcs import Quorum
+'''
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command line, and return the exit status."""
+    parser = argparse.ArgumentParser(prog="python -m quorum_patroni", description=__doc__)
+    commands = parser.add_subparsers(dest="command", required=True)
+    commands.add_parser("install", help="add the module patroni.dcs.quorum to Patroni")
+    witness = commands.add_parser("witness", help="run a witness until SIGTERM or SIGINT")
+    witness.add_argument("file", type=Path, help="YAML with `scope`, `name` and `quorum`")
+    validate = commands.add_parser("validate", help="replaces `patroni --validate-config -i`")
+    validate.add_argument("file", type=Path, help="the configuration of Patroni or of a witness")
+    options = parser.parse_args(argv)
+    try:
+        path = _module_path()
+        if options.command == "install":
+            if not path.exists() or path.read_text() != MODULE:
+                path.write_text(MODULE)
+            sys.stdout.write(f"Installed {path}\n")
+        elif options.command == "validate":
+            _validate(options.file)
+        else:
+            logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s: %(message)s")
+            trio.run(_witness, _load(options.file))
+    except (QuorumError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    return 0
+
+
+def _module_path() -> Path:
+    """Return where the module belongs. Patroni looks for stores in its own directory only."""
+    patroni = find_spec("patroni")
+    if patroni is None or patroni.origin is None:
+        raise ConfigError("Patroni is missing: pip install 'quorumkit[patroni]'")
+    return Path(patroni.origin).parent / "dcs" / "quorum.py"
+
+
+def _load(path: Path) -> Settings:
+    import yaml  # noqa: PLC0415 - it comes with Patroni, whose absence has a better message
+
+    try:
+        found = yaml.safe_load(path.read_text())
+    except yaml.YAMLError as error:
+        raise ConfigError(f"{path} is not valid YAML: {error}") from None
+    match found:
+        case {"scope": scope, "name": name, "quorum": dict(section)}:
+            return server_settings(section | {"scope": scope, "name": name})
+        case _:
+            raise ConfigError(f"{path} must contain `scope`, `name` and the section `quorum`")
+
+
+def _validate(path: Path) -> None:
+    """Check our section, and the others with Patroni's schema, which lists only its own stores."""
+    from patroni import config, exceptions, validator  # noqa: PLC0415 - a witness needs none
+
+    def problems(found: dict[str, object]) -> list[str]:
+        return list(validator.schema(found)) if "postgresql" in found else []
+
+    _load(path)
+    rules = validator.schema.validator.items()  # the rules refer to this global object
+    validator.schema.validator = {k: v for k, v in rules if not isinstance(v, validator.Case)}
+    validator.populate_validate_params(ignore_listen_port=True)
+    try:
+        config.Config(str(path), validator=problems)
+    except exceptions.ConfigParseError as error:
+        raise ConfigError(f"{path}: {error.value}") from None
+
+
+async def _witness(settings: Settings) -> None:
+    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
+        async with open_replica(settings.name, Leases[str](), **settings.parts()):
+            await anext(signals)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

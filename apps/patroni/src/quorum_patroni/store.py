@@ -1,0 +1,107 @@
+"""Patroni's keys: in a Raft server inside this process, or behind a client for `patronictl`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from math import inf
+from threading import Lock
+from typing import Any, TypeVar
+
+import trio
+
+import quorum
+from quorum import QuorumError, Replica, Server, Unavailable, open_replica
+from quorum.batteries import Change, Changes, ChangesLost, Leases
+from quorum.facades import make_error
+from quorum_patroni.settings import server_addresses, server_settings, tls_settings
+from quorumkit.bridge.callers import Facade
+from quorumkit.bridge.from_threads import ThreadCallers, open_facade
+from quorumkit.nursery import background_tasks
+
+T = TypeVar("T")
+
+CLIENT_SECONDS = 5.0
+"""The timeout of `patronictl`."""
+
+
+class Store:
+    """Runs requests for Patroni's threads. A server that has failed is started again.
+
+    Args:
+        section: the section `quorum` of Patroni's configuration.
+        on_change: called in the trio thread for each change of a key.
+
+    """
+
+    def __init__(
+        self, section: Mapping[str, Any], on_change: Callable[[Change[str]], None]
+    ) -> None:
+        self._section, self._on_change = section, on_change
+        self._lock = Lock()
+        self._leases = self._open()
+
+    def call(self, request: Callable[[Any], Awaitable[T]], seconds: float) -> T:
+        """Run `request(leases)`. Raise `Unavailable` after `seconds`, or another `QuorumError`."""
+        with self._lock:
+            if self._leases.callers.portal.ended:
+                self.close()
+                self._leases = self._open()
+            leases = self._leases
+
+        async def in_time() -> T:
+            with trio.move_on_after(seconds):
+                if isinstance(leases.inner, Replica):  # a retry would notice a new leader later
+                    await leases.inner.server.wait_leader()
+                return await request(leases.inner)
+            text = f"no majority of the Raft servers answered within {seconds:g} s"
+            if isinstance(leases.inner, Replica):
+                now = leases.inner.server.statistics()
+                text += f"; voters: {', '.join(now.members.voters) or 'none'}"
+                text += f"; no answer from: {', '.join(now.silent) or 'not known yet'}"
+            raise Unavailable(text, never_happened=False)
+
+        return leases.callers.run(in_time)
+
+    def avoid_leadership(self) -> None:
+        """Begin to hand Raft leadership to another server, if this one has it."""
+        leases, portal = self._leases.inner, self._leases.callers.portal
+        if isinstance(leases, Replica) and leases.server.is_leader:
+            portal.post(lambda _: portal.nursery.start_soon(_resign, leases.server), lambda _: None)
+            portal.flush()
+
+    def close(self) -> None:
+        """Stop the server or the client."""
+        with suppress(QuorumError, OSError):  # a server logs its failure when it happens
+            self._leases.callers.opening.close()
+
+    def _open(self) -> Facade[ThreadCallers, Any]:
+        section = self._section
+        manager: Any
+        if section.get("patronictl"):
+            servers, tls = server_addresses(section), tls_settings(section)
+            manager = quorum.connect(servers, Leases[str], tls=tls, timeout=CLIENT_SECONDS)
+        else:
+            manager = self._serve()
+        return open_facade(manager, Facade[ThreadCallers, Any], make_error).open()
+
+    @asynccontextmanager
+    async def _serve(self) -> AsyncIterator[Replica[Leases[str]]]:
+        settings = server_settings(self._section)
+        async with (
+            open_replica(settings.name, Leases[str](), timeout=inf, **settings.parts()) as leases,
+            background_tasks() as nursery,
+        ):
+            nursery.start_soon(self._report_changes, leases)
+            yield leases
+
+    async def _report_changes(self, leases: Replica[Leases[str]]) -> None:
+        while True:
+            with suppress(ChangesLost):  # Patroni reads all keys in each of its cycles anyway
+                async for change in Changes(leases):
+                    self._on_change(change)
+
+
+async def _resign(server: Server) -> None:
+    with suppress(QuorumError):  # the next cycle of Patroni tries again
+        await server.transfer_leadership()

@@ -1,0 +1,139 @@
+"""Patroni's store interface, without PostgreSQL. `apps/patroni/examples/run` tests the whole."""
+
+from __future__ import annotations
+
+import runpy
+from contextlib import ExitStack
+
+import pytest
+from patroni.exceptions import DCSError, PatroniFatalException
+from patroni.postgresql.mpp import Null
+
+from benchmarks.cluster import free_ports
+from quorum_patroni import __main__ as cli
+from quorum_patroni.dcs import Quorum
+from tests.quorum.net.test_tls import Issuer
+
+
+@pytest.fixture
+def start(tmp_path):
+    members = {name: f"127.0.0.1:{port}" for name, port in zip("abw", free_ports(3), strict=True)}
+    common = {"scope": "test", "members": members, "retry_timeout": 30}
+    common["raft"] = {"heartbeat": 0.03, "election_timeout": 0.3}
+
+    def start(name, **more):
+        node = Quorum(common | {"name": name, "directory": tmp_path / name} | more, Null())
+        stack.callback(node._store.close)
+        return node
+
+    with ExitStack() as stack:
+        yield start
+
+
+@pytest.mark.long
+def test_one_node_holds_the_leader_lock_until_it_expires(start):
+    """The expiry wakes the other node. The former holder cannot touch the new lock."""
+    a, b, _ = map(start, "abw")
+    assert a.attempt_to_acquire_leader()
+    old = b.get_cluster()
+    assert not b.attempt_to_acquire_leader()
+
+    a.set_ttl(0.2)
+    assert a.update_leader(old, None)
+    while not b.get_cluster().is_unlocked():
+        assert b.watch(None, 30)
+
+    assert b.attempt_to_acquire_leader()
+    assert not a.update_leader(old, None)
+    assert not a.delete_leader(old.leader)
+    assert b.delete_leader(b.get_cluster().leader)
+
+
+@pytest.mark.long
+def test_patronictl_reads_and_writes_what_the_nodes_do(start):
+    """It is a client, although it has a node's configuration. Stale versions are refused."""
+    a, b, _ = map(start, "abw")
+    ctl = start("a", patronictl=True)
+    assert a.initialize()
+    assert not b.initialize()
+    assert a.initialize(create_new=False, sysid="7")
+    assert a.take_leader()
+    while not a.touch_member({"api_url": "http://a"}):
+        pass  # its timeout is short
+    sync = a.write_sync_state("a", ["b"], 0)
+    assert not b.write_sync_state("b", [], 0, sync.version + 1)
+    assert ctl.set_config_value('{"ttl": 40}')
+    assert ctl.manual_failover("a", "b")
+
+    cluster = ctl.get_cluster()
+
+    assert (cluster.initialize, cluster.leader.member.api_url) == ("7", "http://a")
+    assert (cluster.sync, cluster.config.data, cluster.failover.candidate) == (
+        sync,
+        {"ttl": 40},
+        "b",
+    )
+    assert ctl.delete_cluster()
+    assert b.get_cluster().is_empty()
+
+
+@pytest.mark.long
+def test_without_a_majority_patroni_gets_the_error_that_demotes_a_primary(start):
+    """The error names the missing voters. A server that has stopped is started again."""
+    a = start("a", retry_timeout=0.1)
+    for request in (a.get_cluster, a.attempt_to_acquire_leader):
+        with pytest.raises(DCSError, match=r"no majority.*no answer from: b, w"):
+            request()
+        a._store.close()
+    assert a.set_sync_state_value("{}") is False
+
+
+def test_a_wrong_setting_is_named(start):
+    """Patroni ends with this message."""
+    with pytest.raises(PatroniFatalException, match="no setting 'data_dir'"):
+        start("a", data_dir="raft")
+
+
+def test_the_command_installs_the_module_and_checks_the_witness_file(tmp_path, monkeypatch, capsys):
+    """Patroni looks for a class with the module's name."""
+    path = tmp_path / cli._module_path().name
+    monkeypatch.setattr(cli, "_module_path", lambda: path)
+    (tmp_path / "witness.yml").write_text("name: witness")
+
+    assert cli.main(["install"]) == 0
+    assert runpy.run_path(str(path))[path.stem.title()] is Quorum
+    assert cli.main(["witness", str(tmp_path / "witness.yml")]) == 1
+    assert "must contain `scope`" in capsys.readouterr().err
+
+
+def test_the_command_validates_our_section_and_those_of_patroni(tmp_path, capsys):
+    """Patroni's own validator raises KeyError for a store that it does not ship with."""
+    path = tmp_path / "patroni.yml"
+    witness = "scope: s\nname: a\nquorum: {directory: raft, members: {a: '127.0.0.1:1'}}\n"
+    for text, error in (
+        (witness, ""),
+        (witness.replace("directory", "folder"), "no setting 'folder'"),
+        (witness + "postgresql: {use_pg_rewind: true}", "postgresql.data_dir"),
+    ):
+        path.write_text(text)
+        assert cli.main(["validate", str(path)]) == bool(error)
+        assert error in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_a_node_is_added_over_tls(start, tmp_path):
+    """It keeps the bootstrap members in its configuration, as docs/patroni.md says."""
+    issuer, address = Issuer(tmp_path), f"127.0.0.1:{free_ports(1)[0]}"
+
+    def tls(name):
+        issued = issuer.issue(name)
+        return {key: str(getattr(issued, key)) for key in ("certificate", "key", "authority")}
+
+    a, _, _ = (start(name, tls=tls(name)) for name in "abw")
+    assert a.take_leader()
+    new = start("c", tls=tls("c"), listen=address)
+    ctl = start("a", tls=tls("a"), patronictl=True)
+
+    ctl._store.call(lambda client: client.add_member("c", address), 30)
+
+    assert new.get_cluster().leader.name == "a"

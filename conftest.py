@@ -1,0 +1,164 @@
+"""One seed for the whole run, printed first: the same seed gives the same run.
+
+The seed is computed from the code, so every test run of one commit uses the same random cases. Set
+QUORUMKIT_SEED to try others.
+"""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+import os
+import socket
+import sys
+import tempfile
+from collections.abc import Generator, Iterator
+from importlib.util import find_spec
+from math import inf
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from hypothesis import HealthCheck, Phase, settings
+from trio.testing import MockClock
+
+from quorum.testing.scheduling import seeded
+from tests.clocks import holding, without_pauses
+
+SEED_VARIABLE = "QUORUMKIT_SEED"
+ROOT = Path(__file__).resolve().parent
+
+gc.set_threshold(10_000)  # with the default of 700, collecting takes a twentieth of the time
+
+# A slow or busy machine must not make a test fail. The parent profile is explicit, because
+# hypothesis otherwise chooses one that ignores the seed when the variable CI is set.
+settings.register_profile(
+    "untimed",
+    settings.get_profile("default"),
+    deadline=None,
+    max_examples=50,  # each commit has another seed, and so tries other examples
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.load_profile("untimed")
+# A sabotage run needs any failure, not the smallest one.
+settings.register_profile(
+    "sabotage", settings(), max_examples=200, phases=[Phase.explicit, Phase.generate], database=None
+)
+
+
+def seed_of_code() -> int:
+    """Return a number that depends on the code and the tests only."""
+    digest = hashlib.sha256()
+    for folder in ("src", "apps", "tests"):
+        for path in sorted((ROOT / folder).rglob("*.py")):
+            digest.update(path.read_bytes())
+    return int.from_bytes(digest.digest()[:3], "big")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
+    """Seed hypothesis, and the simulators' fresh seeds, with one number."""
+    given = config.getoption("hypothesis_seed", None)
+    seed = int(given or os.environ.get(SEED_VARIABLE) or seed_of_code())
+    config.option.hypothesis_seed = str(seed)
+    os.environ[SEED_VARIABLE] = str(seed)
+
+
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """Run every trio loop of this process on a clock that ignores pauses of the process."""
+    patch = pytest.MonkeyPatch()
+    patch.setattr(trio, "run", without_pauses(trio.run))
+    session.config.add_cleanup(patch.undo)
+    if sys.platform == "darwin":  # its default of 256 open files is too few for some tests
+        import resource  # noqa: PLC0415
+
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 10_240), hard))
+
+
+@pytest.fixture(autouse=True)
+def repeatable_task_order() -> Iterator[None]:
+    """Seed trio's random order of tasks, so that a test in virtual time always takes one path."""
+    with seeded(0):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def no_warnings_about_slow_machines() -> Iterator[None]:
+    """Keep a busy computer from adding these warnings to the logs that tests look at."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("quorum.trio.applier.SLOW_SECONDS", inf)
+        patch.setattr("quorum.trio.snapshot_taker.SLOW_SECONDS", inf)
+        yield
+
+
+@pytest.fixture
+def autojump_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
+    """Replace pytest-trio's virtual clock with one that waits for worker threads."""
+    clock = MockClock(autojump_threshold=0)
+    monkeypatch.setattr(trio.to_thread, "run_sync", holding(clock, trio.to_thread.run_sync))
+    return clock
+
+
+@pytest.fixture
+def loopback_addresses() -> None:
+    """Skip a test that needs more addresses than 127.0.0.1 on a system without them."""
+    try:
+        socket.create_server(("127.0.1.2", 0)).close()
+    except OSError:
+        pytest.skip("it needs loopback addresses besides 127.0.0.1, which macOS lacks")
+
+
+@pytest.fixture
+def socket_path() -> Iterator[Path]:
+    """A path for a Unix socket. On macOS `tmp_path` exceeds their limit of 103 bytes."""
+    if not hasattr(socket, "AF_UNIX"):
+        pytest.skip("this system has no Unix sockets")
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory, "socket")
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_auto_num_workers() -> int:
+    """Use one worker more than there are CPUs, because many tests wait for child processes."""
+    return (os.cpu_count() or 1) + 1
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Start with the runbooks and benchmarks: they wait a lot, which other tests can fill."""
+    items.sort(key=lambda item: item.path.parent != ROOT / "tests")
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, whose pauses can cause elections."""
+    gc.collect()
+    gc.freeze()
+
+
+WITHOUT_WHEELS = {"re2": "quorumkit[patterns]", "grpc": "named 'grpc'", "psycopg2": "'psycopg2'"}
+"""Modules that have no wheels for a free-threaded Python, with a part of the error for each."""
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, Any, Any]:
+    """Skip a test or a file that fails because one of these modules is not installed."""
+    report = yield
+    for module, error in WITHOUT_WHEELS.items():
+        if report.failed and not find_spec(module) and error in report.longreprtext:
+            report.outcome, report.longrepr = "skipped", (report.fspath, 0, f"it needs {module}")
+    return report
+
+
+pytest_make_collect_report = pytest_runtest_makereport
+
+
+def pytest_report_header() -> str:
+    """Say how to repeat this run."""
+    return f"seed: {os.environ[SEED_VARIABLE]} (to repeat: {SEED_VARIABLE}=<seed> pytest ...)"
+
+
+@pytest.fixture
+def run_seed() -> int:
+    """This run's seed, for tests that draw fresh cases of their own."""
+    return int(os.environ[SEED_VARIABLE])
