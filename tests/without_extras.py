@@ -50,7 +50,7 @@ USES: list[tuple[str, Callable[[], object]]] = [
     ("http", lambda: import_module("catalog_agent.http.app")),
     ("http", lambda: import_module("catalog_agent.http.server")),
     ("metrics", lambda: import_module("quorum.metrics")),
-    ("metrics", lambda: import_module("quorum.serve.monitoring").Monitoring(None)._metrics()),
+    ("metrics", lambda: import_module("quorum.cli.monitoring").Monitoring(None)._metrics()),
     ("metrics", lambda: import_module("rumor.metrics")),
     ("metrics", lambda: import_module("catalog.metrics")),
     ("patroni", lambda: import_module("quorum_patroni.__main__").main(["install"])),

@@ -15,8 +15,8 @@ from catalog.features.acl.control import AccessControl
 from catalog.features.acl.dns_token import ForDns
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.checks import Status
-from catalog.node import RunningNode
-from catalog.statistics import NodeStatistics
+from catalog.node.running import RunningNode
+from catalog.node.statistics import NodeStatistics
 
 
 @frozen

@@ -17,11 +17,13 @@ from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar, overload
 
 import quorum.aio
-from catalog import agent, api, client, node, remote, replicated, standard
-from catalog import open as opening
+from catalog import agent, api, standard
 from catalog.features.kv import locks
 from catalog.features.kv.held import HeldFacade, SessionFacade, ended
 from catalog.features.services.values import Change, View
+from catalog.node import client, remote, replicated
+from catalog.node import open as opening
+from catalog.node import running as node
 from catalog.rpc.request import Request
 from catalog.store.changes import RowChange
 from catalog.store.command import Command

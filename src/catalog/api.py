@@ -17,7 +17,6 @@ from functools import cached_property
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 from uuid import uuid4
 
-from catalog.client import Registry, Scoped
 from catalog.config.tls import Trust
 from catalog.errors import (
     Refused,
@@ -45,7 +44,8 @@ from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import Answer, NodeView, Service
 from catalog.features.sessions.table import CreateSession, DestroySession, RenewSession, Sessions
 from catalog.features.sessions.values import Behaviour, Session
-from catalog.remote import HOLD_SECONDS, connect_node
+from catalog.node.client import Registry, Scoped
+from catalog.node.remote import HOLD_SECONDS, connect_node
 from catalog.rpc.request import Consistency
 from catalog.store.command import Applied, Command
 from catalog.store.content import PREFIX, BaseTable

@@ -9,7 +9,6 @@ from typing import Final
 import rumor
 from catalog.agent import Agent
 from catalog.config.agent import AgentConfig
-from catalog.feature import Feature
 from catalog.features.acl import ACL
 from catalog.features.coordinates import COORDINATES
 from catalog.features.gossip_services import GOSSIP_SERVICES
@@ -17,8 +16,9 @@ from catalog.features.kv import KV
 from catalog.features.local import LOCAL
 from catalog.features.services import SERVICES
 from catalog.features.sessions import SESSIONS
-from catalog.node import Reloader
-from catalog.open import open_node
+from catalog.node.feature import Feature
+from catalog.node.open import open_node
+from catalog.node.running import Reloader
 
 STANDARD: Final = (
     SERVICES,

@@ -29,7 +29,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("command", choices=COMMANDS, help="each has its own --help")
     command = parser.parse_args(arguments[:1] or ["--help"]).command
-    status: int = import_module(f"quorum.{command}").main(arguments[1:])
+    status: int = import_module(f"quorum.cli.{command}").main(arguments[1:])
     return status
 
 

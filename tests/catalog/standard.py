@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from catalog import STANDARD
-from catalog.feature import requests_of
-from catalog.node import kernel_requests
+from catalog.node.feature import requests_of
+from catalog.node.running import kernel_requests
 
 REQUESTS = tuple(requests_of(kernel_requests(), STANDARD))
 """The types of all requests."""

@@ -15,7 +15,7 @@ from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import Change, NodeView, View
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.features.sessions.values import Session
-from catalog.server import CLUSTER
+from catalog.node.server import CLUSTER
 from catalog.store.changes import CHANGES_MAX
 from catalog.store.content import Topic
 from catalog.store.schema import Schema

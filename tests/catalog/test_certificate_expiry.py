@@ -12,8 +12,8 @@ from cryptography import x509
 
 from catalog import STANDARD, Agent
 from catalog.api import ScopedCatalog
-from catalog.certificate_expiry import CertificateExpiry
 from catalog.cluster.requests import Metrics
+from catalog.node.certificate_expiry import CertificateExpiry
 from catalog.testing import open_cluster
 from catalog_agent.cli.config_file import Settings
 from catalog_agent.cli.interfaces import start_interfaces

@@ -6,7 +6,7 @@ import trio
 
 from catalog import Request
 from catalog.cluster.requests import Info
-from catalog.remote import WATCH_SECONDS, RemoteRegistry
+from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.errors import Unreachable
 
 

@@ -26,8 +26,9 @@ from catalog import AccessConfig, AgentConfig, ConfigError, Trust, aio
 from catalog.cluster.operator import Health, Peers
 from catalog.cluster.requests import ChangeKeyring
 from catalog.config.autopilot import AutopilotConfig
-from quorum import backup, health, inspect
+from quorum import health
 from quorum.batteries import Counter
+from quorum.cli import backup, inspect
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "counter_cluster.py"
 FAST: dict[str, Any] = {
@@ -167,7 +168,7 @@ async def test_the_survivor_names_the_loss_of_a_majority(nursery, eventually, ca
         return f"c reports that {loss}" in caplog.text and why.startswith(loss)
 
     await eventually(is_reported)
-    assert "python -m quorum.recover" in caplog.text
+    assert "python -m quorum recover" in caplog.text
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from catalog.features.kv.commands import PutKey
 from catalog.features.kv.queries import Get
 from catalog.features.services import SERVICES
 from catalog.features.sessions import SESSIONS
-from catalog.shared_reads import SharedReads
+from catalog.node.shared_reads import SharedReads
 from catalog.store.write import Write
 from catalog.testing import open_cluster
 

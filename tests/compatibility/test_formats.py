@@ -14,7 +14,7 @@ import catalog
 import quorum
 import rumor
 from catalog_agent import snapshots
-from quorum import backup, inspect, recover, replace
+from quorum.cli import backup, inspect, recover, replace
 from quorum.storage.record_format import ChainEnd, pack_record
 from rumor.trio.memory import MemoryNetwork
 from tests.compatibility.write_samples import open_shop, settings_of

@@ -57,7 +57,7 @@ def test_a_client_of_the_catalog_loads_neither_a_server_nor_a_gossip_agent():
 
     done = subprocess.run(line, capture_output=True, text=True, check=True)
 
-    heavy = ("quorum.trio", "rumor.trio", "catalog.node", "catalog.server")
+    heavy = ("quorum.trio", "rumor.trio", "catalog.node.running", "catalog.node.server")
     assert [] == [name for name in done.stdout.split() if name.startswith(heavy)]
 
 
@@ -94,7 +94,13 @@ def test_a_replica_in_memory_loads_no_network_no_journal_and_no_unused_types():
     unneeded = (
         *("quorum.net.tcp", "quorum.net.tls", "quorum.net.wire", "quorum.trio.remote"),
         *("quorum.storage.journal", "quorum.storage.snapshot_file", "quorum.sqlite", "sqlite3"),
-        *("quorum.testing", "quorum.serve", "quorum.backup", "quorum.recover", "quorum.inspect"),
+        *(
+            "quorum.testing",
+            "quorum.cli.serve",
+            "quorum.cli.backup",
+            "quorum.cli.recover",
+            "quorum.cli.inspect",
+        ),
         *("quorum.aio", "quorum.blocking", "quorum.batteries", "asyncio", "rumor", "catalog"),
         *("cattrs", "pydantic", "decimal"),
     )

@@ -25,8 +25,8 @@ import rumor
 from catalog.balancer import Balancers
 from quorum import Members, MemoryNetwork, MemoryStorage, aio, blocking
 from quorum.batteries import Counter
-from quorum.machine import cattrs_types
-from quorum.machine.conversion import Form
+from quorum.objects import cattrs_types
+from quorum.objects.conversion import Form
 from quorum.sqlite.files import Files
 from quorum.storage.disk import RealDisk
 from quorum.testing import simulate

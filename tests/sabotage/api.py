@@ -8,12 +8,12 @@ import pytest
 from attrs import frozen
 
 from quorum.batteries import Leases, leases, lock
-from quorum.core import clock, readiness
+from quorum.core.extensions import clock, readiness
 from quorum.machine import local_errors
-from quorum.machine.replicated_object import Replicated
-from quorum.machine.schema_in_force import SchemaInForce
 from quorum.machine.sessions import Sessions
 from quorum.net.tcp import TcpLinks
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema_in_force import SchemaInForce
 from quorum.trio.undo import Claim
 from tests.sabotage.rows import Row, Verdict, broken
 from tests.simulation.api.run import SCENARIOS, run

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import confirmation, thrift
 from quorum.core.effects import Send
+from quorum.core.extensions import confirmation, thrift
 from quorum.core.messages import ConfirmLeader, ConfirmReply
 from quorum.core.raft import Raft
 from tests.sabotage.mixes import PAUSES

@@ -8,10 +8,10 @@ import pytest
 import trio
 from attrs import evolve
 
-from catalog.client import Scoped
 from catalog.config.agent import AgentConfig
 from catalog.errors import Indeterminate, NoServers
 from catalog.features.kv.queries import Get
+from catalog.node.client import Scoped
 from catalog.rpc.dispatch import Dispatcher
 from catalog.rpc.forward import Forwarder
 from catalog.rpc.request import Answerer

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, identity, membership, replication, screening, snapshots, transfer
+from quorum.core import election, membership, replication, snapshots, transfer
 from quorum.core.effects import Answer
+from quorum.core.extensions import identity, screening
 from quorum.core.messages import Members
 from quorum.core.state import State
-from quorum.machine.object_snapshot import ObjectSnapshots
+from quorum.objects.object_snapshot import ObjectSnapshots
 from quorum.testing.simulation import Faults
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
 
@@ -186,7 +187,7 @@ def every_round_remembered(patch):
 
 @broken(
     Named(
-        "tests/quorum/machine/test_object_snapshot.py::test_a_state_that_grows_too_deep_keeps_its_log"
+        "tests/quorum/objects/test_object_snapshot.py::test_a_state_that_grows_too_deep_keeps_its_log"
     )
 )
 def snapshot_not_verified(patch):

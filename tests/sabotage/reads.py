@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import election, forwarding, lease, membership, reads, thrift
+from quorum.core import election, forwarding, lease, membership, reads
+from quorum.core.extensions import thrift
 from quorum.core.majority import reached
-from quorum.core.pending import Pending
 from quorum.core.raft import Raft
 from quorum.core.state import State
+from quorum.pending.requests import Pending
 from quorum.trio.futures import SharedWaiter, Waiter
 from tests.sabotage.mixes import DRIFTING, LEASES, PLAIN
 from tests.sabotage.rows import Named, Orders, Seeds, broken
@@ -235,7 +236,7 @@ def lease_read_ignores_the_clock(patch):
 
 @broken(
     Named(
-        "tests/quorum/core/test_thrift.py::test_a_read_survives_the_failure_of_the_chosen_follower"
+        "tests/quorum/core/extensions/test_thrift.py::test_a_read_survives_the_failure_of_the_chosen_follower"
     )
 )
 def deferred_follower_forgotten(patch):
@@ -252,7 +253,7 @@ def deferred_follower_forgotten(patch):
 
 @broken(
     Named(
-        "tests/quorum/core/test_thrift.py::test_a_follower_with_a_stalled_disk_is_not_chosen_again"
+        "tests/quorum/core/extensions/test_thrift.py::test_a_follower_with_a_stalled_disk_is_not_chosen_again"
     )
 )
 def deferred_for_ever(patch):
@@ -274,7 +275,7 @@ def early_result_lost(patch):
 
 @broken(
     Named(
-        "tests/quorum/core/test_pending.py::test_a_late_reader_does_not_join_a_round_that_has_begun"
+        "tests/quorum/pending/test_requests.py::test_a_late_reader_does_not_join_a_round_that_has_begun"
     )
 )
 def reader_joins_a_running_round(patch):

@@ -5,18 +5,19 @@ from __future__ import annotations
 from attrs import evolve
 
 from quorum.batteries import Leases, lock
-from quorum.core import membership, readiness
-from quorum.core.pending import Pending
+from quorum.core import membership
+from quorum.core.extensions import readiness
 from quorum.core.state import State
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import tell_recovery
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
+from quorum.pending.requests import Pending
 from quorum.trio import recovery, retry, server
 from quorum.trio.remote import channel
 from tests.sabotage.rows import Named, broken
 
-BACKUP = "tests/quorum/test_backup.py::test_"
+BACKUP = "tests/quorum/cli/test_backup.py::test_"
 LOST = "tests/quorum/trio/test_lost_disks.py::test_"
 STALLED = "tests/quorum/trio/test_stalled_disk.py::test_"
 CLIENTS = Named(f"{BACKUP}clients_and_watchers_notice_a_restore_and_go_on")

@@ -329,7 +329,7 @@ def client_certificate_optional(patch: pytest.MonkeyPatch) -> None:
 )
 def turns_without_limit(patch: pytest.MonkeyPatch) -> None:
     """All readers that a change wakes run before Raft sends its next heartbeat."""
-    patch.setattr("catalog.turns.TURNS_PER_ROUND", sys.maxsize)
+    patch.setattr("catalog.rpc.turns.TURNS_PER_ROUND", sys.maxsize)
 
 
 @broken(

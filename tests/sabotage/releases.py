@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from quorum.machine import state_machine
-from quorum.machine.replicated_object import Replicated
-from quorum.machine.schema_in_force import SchemaInForce
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema_in_force import SchemaInForce
 from quorum.trio import applier, replica, retry
 from tests.sabotage.rows import Named, broken
 

@@ -6,13 +6,15 @@ from types import SimpleNamespace
 
 from attrs import evolve
 
-from quorum.core import comparison, reads, replication
-from quorum.machine import local_errors, object_graph
+from quorum.core import reads, replication
+from quorum.core.extensions import comparison
+from quorum.machine import local_errors
+from quorum.objects import object_graph
 from quorum.trio.offloader import Offloader
 from tests.sabotage.rows import Named, broken
 
 ERRORS = "tests/quorum/machine/test_local_errors.py::"
-SHARED = "tests/quorum/machine/test_shared_objects.py::"
+SHARED = "tests/quorum/objects/test_shared_objects.py::"
 COMPARISON = "tests/quorum/trio/test_comparison.py::"
 
 
@@ -44,7 +46,7 @@ def callers_error_stops_the_server(patch):
 @broken(Named(SHARED + "test_an_object_in_several_places_is_restored_as_one"))
 def shared_object_restored_twice(patch):
     """A snapshot makes two objects of one."""
-    patch.setattr("quorum.machine.object_snapshot.shared_places", lambda _: [])
+    patch.setattr("quorum.objects.object_snapshot.shared_places", lambda _: [])
 
 
 @broken(

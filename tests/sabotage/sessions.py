@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from quorum.core import clock
+from quorum.core.extensions import clock
 from quorum.core.state import State
 from quorum.machine import session_snapshot as session_image
 from quorum.machine.session_requests import Request, parse
@@ -76,7 +76,7 @@ def cluster_clock_goes_back(patch):
     patch.setattr(State, "stamp", lambda state: int(state.now * 1000))
 
 
-CLOCK = "tests/quorum/core/test_clock.py::"
+CLOCK = "tests/quorum/core/extensions/test_clock.py::"
 
 
 @broken(Named(CLOCK + "test_idle_time_survives_a_crash_of_the_leader"))

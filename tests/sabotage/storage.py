@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from quorum.storage import journal_storage, recovery
-from quorum.storage.faulty_disk import FaultyDisk, _FaultyFile
 from quorum.storage.journal_files import JournalFiles
 from quorum.storage.record_format import Tail, judge_tail
 from quorum.storage.replay import Replay
 from quorum.storage.segment_writer import SegmentWriter
+from quorum.testing.faulty_disk import FaultyDisk, _FaultyFile
 from tests.sabotage.rows import Named, broken
 
 CRASHES = "tests/quorum/storage/test_crashes.py::"

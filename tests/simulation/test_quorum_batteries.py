@@ -15,7 +15,7 @@ from attrs import define, frozen
 
 from quorum import Replicated
 from quorum.batteries import Counter, Dict, LeaseLost, Lock, Locks, Queue, Set, Value, hold
-from quorum.machine.commands import command_of, encode
+from quorum.objects.commands import command_of, encode
 from quorum.testing import Client, simulate
 from quorum.testing.simulation import run
 

@@ -7,8 +7,8 @@ from random import Random
 import pytest
 
 from quorum import CommandMachine, Entry, MachineTooOld, Members
-from quorum.core import versions
 from quorum.core.events import Proposed, UpgradeProposed
+from quorum.core.extensions import versions
 from quorum.machine.state_machine import StateMachine
 from quorum.testing.simulation.faults import Faults, Pace, draw_config
 from quorum.testing.simulation.machines import Workload

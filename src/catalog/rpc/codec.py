@@ -7,7 +7,7 @@ of characters, an unknown field is an error, and so are bytes after the value. A
 
 Requests are also validated (`loads(..., validate=True)`): they are new. Everything else was
 accepted before, perhaps by a version that allowed more: log entries, snapshots, answers. Refusing
-those now would give servers different states, see `catalog.unchecked`.
+those now would give servers different states, see `catalog.rpc.unchecked`.
 
 Commands, and the members of a union of attrs classes, carry a tag. It is made from the name of the
 class; logs contain these tags, so a class that is renamed keeps its old one in `KIND`. A class with
@@ -39,7 +39,7 @@ from cattrs.preconf.cbor2 import Cbor2Converter, make_converter
 
 from catalog.errors import ProtocolError
 from catalog.limits import EMPTY
-from catalog.unchecked import structure_hook
+from catalog.rpc.unchecked import structure_hook
 from quorumkit.strict_cbor import STRICT
 
 T = TypeVar("T")

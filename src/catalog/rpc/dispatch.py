@@ -7,7 +7,7 @@ from typing import Any, Final, TypeAlias
 
 from catalog.rpc.forward import Route
 from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Handlers, Request
-from catalog.unchecked import evolve_unchecked
+from catalog.rpc.unchecked import evolve_unchecked
 
 PATH_CHARS_MAX: Final = 200
 """Length of `Request.forwarded_for`: five IPv6 addresses."""

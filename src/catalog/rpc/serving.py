@@ -37,8 +37,8 @@ from catalog.rpc.frames import (
     Result,
 )
 from catalog.rpc.request import CALLER_ADDRESS, Request, Streaming
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.rpc.workers import Workers
-from catalog.unchecked import evolve_unchecked
 from quorumkit.errors import first_error
 from quorumkit.listeners import plain_host
 from quorumkit.system import keep_alive

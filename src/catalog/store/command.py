@@ -19,7 +19,7 @@ from attrs import frozen
 
 from catalog.errors import Refused
 from catalog.rpc.needs import WRITE, Caller, Need
-from catalog.unchecked import evolve_unchecked
+from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store

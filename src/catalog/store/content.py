@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeAlias, TypeVar
 from attrs import Factory, define
 
 from catalog.rpc.needs import Caller, Need
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import RowChange
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store

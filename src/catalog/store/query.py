@@ -15,7 +15,7 @@ from attrs.validators import instance_of
 from catalog.limits import check_index, check_interval, seconds
 from catalog.rpc.needs import READ, Caller, Need, Needs
 from catalog.rpc.request import Blocking, Consistency, Request, T_co, result_type_of
-from catalog.unchecked import evolve_unchecked
+from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store

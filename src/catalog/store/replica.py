@@ -19,12 +19,12 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 import trio
 
 from catalog.rpc.request import Consistency, Handlers, answers, handlers_of
+from catalog.rpc.turns import take_turn
 from catalog.store.command import Applied, Command, Refusal
 from catalog.store.query import Query, Reply
 from catalog.store.store import Found, Store
 from catalog.store.versions import RaiseVersions, describe, higher
 from catalog.store.write import Write, encode
-from catalog.turns import take_turn
 from quorum import NotLeader, ProposalError, QuorumError, StateDiffers
 
 if TYPE_CHECKING:

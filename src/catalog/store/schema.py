@@ -20,7 +20,7 @@ from catalog.store.versions import RaiseVersions
 from catalog.store.write import COMPOUNDS, CommandFormat
 
 if TYPE_CHECKING:
-    from catalog.feature import Feature
+    from catalog.node.feature import Feature
 
 RESERVED_FIELDS: Final = frozenset(name for name in vars(Command) if not name.startswith("_"))
 """The attributes of `Command`, which a field of the same name would hide."""

@@ -35,7 +35,7 @@ from quorum import MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 
 if TYPE_CHECKING:
-    from catalog.feature import Feature
+    from catalog.node.feature import Feature
     from quorum.core.messages import Entries
 
 log = logging.getLogger("catalog")

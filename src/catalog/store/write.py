@@ -27,9 +27,9 @@ from catalog.rpc.codec import (
 )
 from catalog.rpc.needs import Need
 from catalog.rpc.request import Answerer, Handler, Request, request
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.command import Applied, Command, Refusal, refusal_code
 from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch, Compound, Transaction, parts_of
-from catalog.unchecked import evolve_unchecked
 
 COMPOUNDS: Mapping[str, type[Compound]] = {tag_of(kind): kind for kind in (Batch, Transaction)}
 

@@ -24,12 +24,12 @@ import quorum
 import rumor
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
-from catalog.compose import compose
 from catalog.config.agent import AgentConfig
 from catalog.config.autopilot import AutopilotConfig
-from catalog.feature import Feature
-from catalog.node import RunningNode
-from catalog.server import RunningServer
+from catalog.node.compose import compose
+from catalog.node.feature import Feature
+from catalog.node.running import RunningNode
+from catalog.node.server import RunningServer
 from catalog.testing.network import Network, Transports
 from quorum.testing.scheduling import without_threads
 from quorumkit.addresses import Address, format_address

@@ -12,8 +12,8 @@ import trio
 from trio.testing import MockClock
 
 from catalog.errors import Indeterminate, Unavailable
-from catalog.feature import Feature
-from catalog.node import RunningNode
+from catalog.node.feature import Feature
+from catalog.node.running import RunningNode
 from catalog.testing.cluster import Cluster, Configure, open_cluster
 from quorum.testing.runner import SEED, SimulationFailed
 from quorum.testing.scheduling import seeded

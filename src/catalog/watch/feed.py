@@ -15,9 +15,9 @@ from attrs import field, frozen
 
 from catalog.rpc.codec import Deferred
 from catalog.rpc.needs import READ, Caller, Need
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind, RowChange
 from catalog.store.content import BaseTable, Topic
-from catalog.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
     from catalog.store.store import Store

@@ -19,8 +19,8 @@ from catalog.limits import DURATION_SECONDS_MAX
 from catalog.rpc.codec import unpacked
 from catalog.rpc.errors import raised
 from catalog.rpc.request import Ask
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.content import Topic
-from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import Watch, WatchBatch, WatchMany, WatchUpdate
 from quorumkit.errors import first_error
 

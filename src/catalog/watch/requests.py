@@ -13,8 +13,8 @@ from catalog.limits import check_interval, check_name, check_text, seconds
 from catalog.rpc.errors import fault_of
 from catalog.rpc.needs import FILTERED, Caller, Need
 from catalog.rpc.request import Blocking, Push, Request, Streaming, request
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.content import Topic
-from catalog.unchecked import evolve_unchecked
 from catalog.watch.feed import Delta, Feed
 
 

@@ -21,7 +21,7 @@ from attrs import define, evolve, field, frozen
 
 from quorum import NOW, ClusterRecovered, Expiring, Moment, QuorumError, command
 from quorum.batteries.sizes import size_of
-from quorum.machine.simple_types import record
+from quorum.objects.simple_types import record
 
 V = TypeVar("V")
 

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import attrs
 
-from quorum.machine.custom_types import CUSTOM_TYPES
-from quorum.machine.object_graph import field_names
-from quorum.machine.pydantic_models import is_model
-from quorum.machine.records import field_defaults
+from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.object_graph import field_names
+from quorum.objects.pydantic_models import is_model
+from quorum.objects.records import field_defaults
 
 VALUE_BYTES: Final = 16
 """The size of a value besides its contents. Replicas must agree on it, so never change it."""

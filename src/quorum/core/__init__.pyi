@@ -1,8 +1,8 @@
-from quorum.core.codec import pack as pack
-from quorum.core.codec import pack_mark as pack_mark
-from quorum.core.codec import read_version as read_version
-from quorum.core.codec import unpack as unpack
-from quorum.core.codec import unpack_mark as unpack_mark
+from quorum.codec import pack as pack
+from quorum.codec import pack_mark as pack_mark
+from quorum.codec import read_version as read_version
+from quorum.codec import unpack as unpack
+from quorum.codec import unpack_mark as unpack_mark
 from quorum.core.effects import Admit as Admit
 from quorum.core.effects import Announce as Announce
 from quorum.core.effects import Answer as Answer
@@ -39,8 +39,6 @@ from quorum.core.events import Tag as Tag
 from quorum.core.events import Ticket as Ticket
 from quorum.core.events import TransferRequested as TransferRequested
 from quorum.core.events import UpgradeProposed as UpgradeProposed
-from quorum.core.futures import Future as Future
-from quorum.core.futures import SharedFuture as SharedFuture
 from quorum.core.messages import AppendEntries as AppendEntries
 from quorum.core.messages import AppendReply as AppendReply
 from quorum.core.messages import ClusterId as ClusterId
@@ -68,6 +66,8 @@ from quorum.core.messages import SnapshotMark as SnapshotMark
 from quorum.core.messages import Term as Term
 from quorum.core.messages import TimeoutNow as TimeoutNow
 from quorum.core.messages import VoteReply as VoteReply
-from quorum.core.pending import Pending as Pending
 from quorum.core.raft import Raft as Raft
 from quorum.core.raft import Statistics as Statistics
+from quorum.pending.futures import Future as Future
+from quorum.pending.futures import SharedFuture as SharedFuture
+from quorum.pending.requests import Pending as Pending

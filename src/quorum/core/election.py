@@ -11,8 +11,9 @@ then (see `durability`).
 
 from __future__ import annotations
 
-from quorum.core import clock, forwarding, membership, readiness, reads, transfer
+from quorum.core import forwarding, membership, reads, transfer
 from quorum.core.effects import Role
+from quorum.core.extensions import clock, readiness
 from quorum.core.majority import lost, won
 from quorum.core.messages import NodeId, RequestVote, ServerId, TimeoutNow, VoteReply
 from quorum.core.roles import become_follower, become_leader, quorum_contact

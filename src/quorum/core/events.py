@@ -165,7 +165,7 @@ class Applied:
 
 @frozen
 class Digested:
-    """The driver has taken a digest of the state machine (see `quorum.core.comparison`)."""
+    """The driver has taken a digest of the state machine (see `quorum.core.extensions.comparison`)."""
 
     digest: Digest
     environment: str = ""

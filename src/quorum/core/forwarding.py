@@ -8,9 +8,9 @@ may get lost; then the outcome is unknown, and the caller gets `Refusal.UNKNOWN`
 
 from __future__ import annotations
 
-from quorum.core import comparison, thrift
 from quorum.core.effects import Admit, Refusal, Refuse
 from quorum.core.events import Proposed, Tag
+from quorum.core.extensions import comparison, thrift
 from quorum.core.messages import Forward, ForwardReply, Index, Kind, NodeId
 from quorum.core.state import Asked, State
 

@@ -17,7 +17,7 @@ from itertools import pairwise
 
 from attrs import define, field
 
-from quorum.core.codec import read_version
+from quorum.codec import read_version
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark, Term
 from quorum.core.payloads import JoinedPayloads
 
@@ -98,7 +98,7 @@ class Log:
     def is_founded(self) -> bool:
         """True if the log proves that its first configuration was committed.
 
-        Leaders append nothing but configurations before that (see `quorum.core.identity`).
+        Leaders append nothing but configurations before that (see `quorum.core.extensions.identity`).
         """
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 

@@ -18,8 +18,8 @@ from typing import TypeAlias
 
 from attrs import evolve
 
+from quorum.codec import MEMBERS_BYTES_MAX
 from quorum.core import forwarding
-from quorum.core.codec import MEMBERS_BYTES_MAX
 from quorum.core.effects import Admit, Refusal
 from quorum.core.events import MembersProposed
 from quorum.core.messages import (
@@ -199,7 +199,7 @@ def may_lead(state: State) -> bool:
     """
     log = state.log
     if log.last_index == 0 and state.known_cluster:
-        return False  # no second bootstrap: see `quorum.core.identity`
+        return False  # no second bootstrap: see `quorum.core.extensions.identity`
     if log.members.is_voter(state.id):
         return has_vote(log.members, state)
     return log.members_index > state.commit and has_vote(log.members_before, state)

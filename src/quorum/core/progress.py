@@ -73,7 +73,7 @@ class Progress:
     server_id: ServerId = ""
     """The peer's server ID: from its replies, or from the configuration until it has replied."""
     counts: bool = True
-    """True if its answers count for majorities (see `quorum.core.identity`)."""
+    """True if its answers count for majorities (see `quorum.core.extensions.identity`)."""
 
     def ready(self, inflight_max: int, inflight_bytes_max: int) -> bool:
         """Return True if entries may be sent now."""

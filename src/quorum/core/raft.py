@@ -19,24 +19,9 @@ from collections.abc import Iterable
 from math import inf
 from typing import TYPE_CHECKING, assert_never, get_args
 
+from quorum.codec import read_version
 from quorum.config import Config
-from quorum.core import (
-    clock,
-    comparison,
-    confirmation,
-    election,
-    forwarding,
-    identity,
-    membership,
-    readiness,
-    reads,
-    replication,
-    screening,
-    snapshots,
-    transfer,
-    versions,
-)
-from quorum.core.codec import read_version
+from quorum.core import election, forwarding, membership, reads, replication, snapshots, transfer
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Admit, Apply, Effect, Persist, Refusal, Refuse, Restore
 from quorum.core.events import (
@@ -60,6 +45,16 @@ from quorum.core.events import (
     TransferRequested,
     UpgradeProposed,
 )
+from quorum.core.extensions import (
+    clock,
+    comparison,
+    confirmation,
+    identity,
+    readiness,
+    screening,
+    versions,
+)
+from quorum.core.extensions.statistics import Statistics, statistics_of
 from quorum.core.log import Log
 from quorum.core.messages import (
     AppendEntries,
@@ -88,7 +83,6 @@ from quorum.core.messages import (
 from quorum.core.progress import Mode
 from quorum.core.roles import become_follower, check_quorum, on_part_received, withdraw
 from quorum.core.state import State
-from quorum.core.statistics import Statistics, statistics_of
 from quorumkit.contract import HALF_DONE, ROUNDING, foreign, invalid_time, refuse_foreign
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from quorum.core import comparison, thrift
 from quorum.core.effects import Answer, Refusal
 from quorum.core.events import ReadRequested, Tag
+from quorum.core.extensions import comparison, thrift
 from quorum.core.lease import confirmed_round, holds_lease, lease_end
 from quorum.core.messages import Index, NodeId, ReadIndex, ReadIndexReply
 from quorum.core.state import Asked, Read, State

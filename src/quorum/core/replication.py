@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from math import inf
 
-from quorum.core import clock, forwarding, identity, lease, membership, thrift
+from quorum.core import forwarding, lease, membership
 from quorum.core.effects import Admit, Refusal, SendSnapshot
 from quorum.core.events import Proposed
+from quorum.core.extensions import clock, identity, thrift
 from quorum.core.majority import reached
 from quorum.core.messages import (
     AppendEntries,

@@ -8,8 +8,9 @@ state for it.
 
 from __future__ import annotations
 
-from quorum.core import clock, forwarding, membership, reads
+from quorum.core import forwarding, membership, reads
 from quorum.core.effects import Refusal, Role
+from quorum.core.extensions import clock
 from quorum.core.majority import reached
 from quorum.core.messages import Kind, NodeId, Term
 from quorum.core.state import State

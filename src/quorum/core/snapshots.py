@@ -9,10 +9,10 @@ entries already.
 
 from __future__ import annotations
 
-from quorum.core import readiness
-from quorum.core.backlog import ENTRY_BYTES
 from quorum.core.effects import Restore, Snapshot, Trim
 from quorum.core.events import SnapshotArrived, SnapshotSent
+from quorum.core.extensions import readiness
+from quorum.core.extensions.backlog import ENTRY_BYTES
 from quorum.core.messages import Index, InstallSnapshot, NodeId, SnapshotMark
 from quorum.core.progress import Mode
 from quorum.core.replication import follow

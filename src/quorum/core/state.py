@@ -14,10 +14,10 @@ import attrs
 from attrs import field
 
 from quorum.config import Config
-from quorum.core.backlog import Backlog
 from quorum.core.durability import DurabilityGate
 from quorum.core.effects import Announce, Effect, Refusal, Refuse, Report, Role, Send
 from quorum.core.events import Tag
+from quorum.core.extensions.backlog import Backlog
 from quorum.core.log import Log
 from quorum.core.messages import (
     ANONYMOUS,

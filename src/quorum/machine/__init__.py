@@ -1,1 +1,1 @@
-"""The replicated state machine: its interface, command objects, sessions, determinism checks."""
+"""The state machine: its interface, exactly-once sessions, and errors of one computer."""

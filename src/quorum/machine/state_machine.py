@@ -325,7 +325,7 @@ class Failed:
 
     reason: str
     details: bytes = field(default=b"", eq=False, repr=False)
-    """The exception of a replicated object's method; see `quorum.machine.failures`."""
+    """The exception of a replicated object's method; see `quorum.objects.failures`."""
 
 
 @frozen

@@ -15,7 +15,7 @@ import trio
 
 from quorum.core.effects import Send
 from quorum.core.events import Received
-from quorum.core.lineage import check_clusters
+from quorum.core.extensions.lineage import check_clusters
 from quorum.core.messages import ANONYMOUS, ClusterId, Identity, InstallSnapshot, NodeId
 from quorum.errors import QuorumError, WrongCluster
 from quorum.log import log_event

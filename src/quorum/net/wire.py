@@ -11,7 +11,7 @@ later releases, which are ignored. All other bodies have the highest version tha
 Each other type has a fixed layout of little-endian numbers, so decoding is one `unpack` and a few
 comparisons, and nothing is guessed or coerced: a body is exactly what `encode` makes, or it is a
 `ProtocolError`. Only the last field of a type has a variable length; names are UTF-8, the run of
-an AppendEntries is packed by `quorum.core.codec` and travels as it is from the leader's memory to
+an AppendEntries is packed by `quorum.codec` and travels as it is from the leader's memory to
 the follower's disk. Memory stays within a small multiple of the frame, and a frame has a limit.
 """
 
@@ -27,8 +27,7 @@ from typing import assert_never
 
 from attrs import astuple, frozen
 
-from quorum.config import Config
-from quorum.core.codec import (
+from quorum.codec import (
     COMMANDS_MAX,
     MEMBERS_BYTES_MAX,
     pack,
@@ -38,8 +37,9 @@ from quorum.core.codec import (
     unpack_mark,
     unpack_members,
 )
+from quorum.config import Config
 from quorum.core.effects import Refusal
-from quorum.core.lineage import check_clusters
+from quorum.core.extensions.lineage import check_clusters
 from quorum.core.messages import (
     ANONYMOUS,
     DIGEST_BYTES,

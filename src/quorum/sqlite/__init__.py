@@ -58,7 +58,7 @@ class Database:
         return bound(self, copy)
 
     def _state_machine(self, **limits: Any) -> Sessions:
-        """See `quorum.machine.replicated_object.with_sessions`."""
+        """See `quorum.objects.replicated_object.with_sessions`."""
         return DatabaseMachine(self, self.schema, **limits)
 
 

@@ -26,12 +26,12 @@ from attrs import frozen
 
 from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld, UnsupportedFormat
-from quorum.machine.object_graph import field_names
-from quorum.machine.replicated_object import Replicated
-from quorum.machine.schema_in_force import SchemaInForce
 from quorum.machine.session_snapshot import Row
 from quorum.machine.sessions import StoredSessions
 from quorum.machine.state_machine import Failed, SnapshotData, WithoutResult
+from quorum.objects.object_graph import field_names
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema_in_force import SchemaInForce
 from quorum.sqlite.connection import PREFIX, Connection
 from quorum.sqlite.files import Files, tables
 from quorumkit.versions import check_format

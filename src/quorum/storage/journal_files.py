@@ -6,8 +6,8 @@
     reserve                  zeros that keep room for a snapshot; see `quorum.storage.reserve`
     state/                   the files of a state machine on disk; see `quorum.OnDisk`
     *.new                    unfinished files; each gets its final name when it is complete
-    damaged-1/               files that `quorum.replace` has set aside; the server ignores them
-    before-recovery-1/       a copy that `quorum.recover` has made; the same
+    damaged-1/               files that `quorum.cli.replace` has set aside; the server ignores them
+    before-recovery-1/       a copy that `quorum.cli.recover` has made; the same
 
 Recovery reads everything before it changes anything, and can be interrupted and repeated. It then
 continues the last segment, so restarts need no space. A new segment begins when the last one is

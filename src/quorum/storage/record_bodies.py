@@ -24,7 +24,7 @@ from typing import TypeAlias
 
 from attrs import field, frozen
 
-from quorum.core.codec import pack, pack_mark, unpack, unpack_mark, unpack_members
+from quorum.codec import pack, pack_mark, unpack, unpack_mark, unpack_members
 from quorum.core.effects import Persist, Trim
 from quorum.core.messages import Members, NodeId, Term
 from quorum.storage.replay import Outline

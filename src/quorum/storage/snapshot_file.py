@@ -24,7 +24,7 @@ from typing import Any
 
 from attrs import frozen
 
-from quorum.core.codec import MARK_BYTES_MAX, pack_mark, unpack_mark
+from quorum.codec import MARK_BYTES_MAX, pack_mark, unpack_mark
 from quorum.core.messages import Index, SnapshotMark, Term
 from quorum.errors import UnsupportedFormat
 from quorum.storage import CHUNK_BYTES

@@ -20,10 +20,10 @@ Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK
 `FaultyDisk` simulates disk faults. `docs/testing.md` explains all of them.
 """
 
-from quorum.storage.faulty_disk import FaultyDisk, PowerCut
 from quorum.testing.client import Client
 from quorum.testing.cluster import Cluster, open_cluster
 from quorum.testing.determinism import check_machine
+from quorum.testing.faulty_disk import FaultyDisk, PowerCut
 from quorum.testing.link_checks import LINK_CHECKS, LinkCheck, LinkFactory
 from quorum.testing.runner import SimulationFailed, simulate
 from quorum.testing.storages import STORAGE_CHECKS, StorageCheck, StorageFactory

@@ -9,10 +9,10 @@ from typing import Any, Generic, TypeVar
 import trio
 
 from quorum.core.events import Event
-from quorum.core.futures import refused, stopped, superseded
 from quorum.core.messages import NodeId
 from quorum.errors import Indeterminate, QuorumError, Stopped
 from quorum.machine.state_machine import succeeded
+from quorum.pending.futures import refused, stopped, superseded
 from quorum.testing.simulation.clients import Call, Outcome
 from quorum.testing.simulation.node import Node
 from quorum.testing.simulation.trial import Trial

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import trio
 
-from quorum.core.futures import stopped
+from quorum.pending.futures import stopped
 from quorum.testing.caller import Caller
 from quorum.testing.history import History
 from quorum.testing.simulated_server import replica_at

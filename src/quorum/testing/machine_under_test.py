@@ -8,9 +8,9 @@ from typing import Any
 
 from attrs import field, frozen
 
-from quorum.machine.replicated_object import Replicated, with_sessions
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import StateMachine
+from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.testing.determinism import opened
 from quorum.testing.history import History
 from quorum.testing.simulation.invariants import Violation

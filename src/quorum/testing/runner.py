@@ -14,7 +14,7 @@ import trio
 from attrs import evolve
 
 from quorum.config import Config
-from quorum.machine.replicated_object import Replicated
+from quorum.objects.replicated_object import Replicated
 from quorum.testing.client import Client
 from quorum.testing.client_tasks import COMPLETED, ClientTasks
 from quorum.testing.machine_under_test import MachineUnderTest, in_sessions, without_sessions

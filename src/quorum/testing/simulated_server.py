@@ -14,12 +14,12 @@ import trio
 from attrs import define
 
 from quorum.core.effects import Role
-from quorum.core.futures import stopped
 from quorum.core.messages import Index, NodeId
 from quorum.core.raft import Statistics
-from quorum.machine.commands import Command, Path
-from quorum.machine.replicated_object import Replicated
-from quorum.machine.schema_in_force import SchemaInForce
+from quorum.objects.commands import Command, Path
+from quorum.objects.replicated_object import Replicated
+from quorum.objects.schema_in_force import SchemaInForce
+from quorum.pending.futures import stopped
 from quorum.testing.caller import Caller
 from quorum.testing.machine_under_test import without_sessions
 from quorum.testing.simulation.node import Node

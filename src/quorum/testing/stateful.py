@@ -25,9 +25,9 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 from hypothesis.strategies import integers, sampled_from
 
 from quorum.config import Config
-from quorum.machine.commands import command_of
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import succeeded
+from quorum.objects.commands import command_of
 from quorum.testing.machine_under_test import MachineUnderTest, in_sessions, inside
 from quorum.testing.simulation.clients import Call, Outcome
 from quorum.testing.simulation.faults import Faults

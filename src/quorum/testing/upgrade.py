@@ -7,8 +7,6 @@ from typing import Any, Final
 
 from quorum.core.messages import Entries
 from quorum.errors import MachineFailed
-from quorum.machine.replicated_object import Replicated, with_sessions
-from quorum.machine.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
 from quorum.machine.state_machine import (
     OnDisk,
     StateMachine,
@@ -18,8 +16,10 @@ from quorum.machine.state_machine import (
     snapshot_bytes,
     switch_version,
 )
-from quorum.machine.translation import Translator
-from quorum.machine.unions import TAG_PREFIX
+from quorum.objects.replicated_object import Replicated, with_sessions
+from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
+from quorum.objects.translation import Translator
+from quorum.objects.unions import TAG_PREFIX
 from quorum.testing.determinism import opened, state_bytes
 from quorum.testing.machine_under_test import without_sessions
 

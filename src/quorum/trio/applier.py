@@ -23,10 +23,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 import trio
 
-from quorum.core.codec import read_version
+from quorum.codec import read_version
 from quorum.core.effects import Apply, Restore, Snapshot
 from quorum.core.events import Applied, Recovered
-from quorum.core.futures import MakeError
 from quorum.core.messages import Entries, Index, Kind, Members, SnapshotMark
 from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
@@ -36,6 +35,7 @@ from quorum.machine.state_machine import (
     resume_version,
     switch_version,
 )
+from quorum.pending.futures import MakeError
 from quorum.storage import CHUNK_BYTES, Storage, StoredSnapshot
 from quorum.storage.worker_thread import Job
 from quorum.trio.digest_taker import DigestTaker

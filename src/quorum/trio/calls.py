@@ -9,8 +9,8 @@ from typing import Any, Final
 import trio
 
 from quorum.errors import QuorumError
-from quorum.machine.commands import Command, NotUpgraded, Path
-from quorum.machine.replicated_object import Replicated
+from quorum.objects.commands import Command, NotUpgraded, Path
+from quorum.objects.replicated_object import Replicated
 from quorum.trio.server import Server
 
 SCHEMA_SECONDS: Final = 0.5

@@ -1,4 +1,4 @@
-"""Takes the digests of the state machine that `quorum.core.comparison` compares.
+"""Takes the digests of the state machine that `quorum.core.extensions.comparison` compares.
 
 Servers must choose the same indexes without asking each other. A busy server takes a digest after
 the first entry of each period of cluster time. A period is a power of two of seconds, and long

@@ -1,4 +1,4 @@
-"""The leader's timer for objects whose contents expire (`quorum.machine.expiring`)."""
+"""The leader's timer for objects whose contents expire (`quorum.objects.expiring`)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The futures of `quorum.core.futures`, for trio's tasks to wait for."""
+"""The futures of `quorum.pending.futures`, for trio's tasks to wait for."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import trio
 from trio.lowlevel import current_task, reschedule
 
 from quorum.config import Config
-from quorum.core.futures import Future, MakeError, SharedFuture
-from quorum.core.pending import Pending
+from quorum.pending.futures import Future, MakeError, SharedFuture
+from quorum.pending.requests import Pending
 from quorum.trio.suspend import suspend
 
 

@@ -17,7 +17,7 @@ from math import inf
 import trio
 
 from quorum.core.events import Event
-from quorum.core.futures import NO_RESULT
+from quorum.pending.futures import NO_RESULT
 
 
 class Inbox:

@@ -39,7 +39,6 @@ from quorum.core.events import (
     SearchEnded,
     SnapshotArrived,
 )
-from quorum.core.futures import MakeError
 from quorum.core.messages import (
     Entries,
     Identity,
@@ -54,6 +53,7 @@ from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
 from quorum.machine.state_machine import as_comparable
 from quorum.net.link import FindsCluster, Link
+from quorum.pending.futures import MakeError
 from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
 from quorum.trio.applier import Applier, Order
 from quorum.trio.counters import Counters

@@ -18,16 +18,16 @@ from attrs import evolve
 from trio import current_time
 
 from quorum.config import Config
-from quorum.core.futures import differs
 from quorum.core.messages import Index, NodeId
 from quorum.errors import CommandFailed, ConfigError, StateDiffers, Stopped
-from quorum.machine.commands import Path, command_of, marked
-from quorum.machine.expiring import Expiring
-from quorum.machine.failures import as_own_type
-from quorum.machine.object_graph import field_names
-from quorum.machine.replicated_object import Replicated, part_of, with_sessions
 from quorum.machine.session_requests import HEADER_BYTES
 from quorum.net.link import Link
+from quorum.objects.commands import Path, command_of, marked
+from quorum.objects.expiring import Expiring
+from quorum.objects.failures import as_own_type
+from quorum.objects.object_graph import field_names
+from quorum.objects.replicated_object import Replicated, part_of, with_sessions
+from quorum.pending.futures import differs
 from quorum.storage import Storage
 from quorum.trio.calls import encode_call, record_schema
 from quorum.trio.expiry import expire_while_leading
@@ -301,7 +301,7 @@ async def open_replica(
     Args:
         id, storage, links, config, random, check: see `open_server`. Commands are always forwarded
             to the leader (`Config.forward`). `TcpLinks` also accept clients (`quorum.connect`).
-        state: a new object whose class marks its commands (see `quorum.machine.commands`). The
+        state: a new object whose class marks its commands (see `quorum.objects.commands`). The
             server restores its content from snapshot and log. Use the replica instead of this
             object from now on.
         timeout: seconds after which a call without success raises `Unavailable`; None: 30 election

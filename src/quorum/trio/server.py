@@ -17,10 +17,9 @@ from typing import Any, TypeVar
 import attrs
 import trio
 
+from quorum.codec import VERSION_MAX
 from quorum.config import Config
-from quorum.core.codec import VERSION_MAX
 from quorum.core.effects import Announce, Role
-from quorum.core.futures import stopped
 from quorum.core.messages import Index, Members, NodeId, SnapshotMark, Term, check_name
 from quorum.core.raft import Raft, Statistics
 from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, QuorumError
@@ -34,6 +33,7 @@ from quorum.machine.state_machine import (
     succeeded,
 )
 from quorum.net.link import FindsCluster, Link
+from quorum.pending.futures import stopped
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import Disk
 from quorum.trio.counters import Counters
@@ -265,7 +265,7 @@ class Server:
         return index
 
     async def backup(self, path: str | Path, *, disk: Disk | None = None) -> Index:
-        """Save the state to a file for `quorum.backup.restore`; return the index of its last entry.
+        """Save the state to a file for `quorum.cli.backup.restore`; return the index of its last entry.
 
         The file has all commands that were complete before this call. It replaces an existing file
         only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the

@@ -19,12 +19,12 @@ import trio
 from attrs import frozen
 
 from quorum.core.events import Compacted, NotCompacted, SnapshotRequested
-from quorum.core.futures import MakeError
 from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.state_machine import SnapshotData, is_large, snapshot_bytes
+from quorum.pending.futures import MakeError
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
 from quorum.trio.futures import Waiter

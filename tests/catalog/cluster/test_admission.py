@@ -67,7 +67,7 @@ async def test_a_server_that_left_does_not_return_below_the_version_in_force(
 @pytest.mark.long
 def test_forming_a_cluster_needs_neither_the_store_nor_a_feature():
     """So it works for any state machine."""
-    code = "import sys, catalog.replicated; print(*sys.modules)"
+    code = "import sys, catalog.node.replicated; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
 
     assert [] == [one for one in loaded if one.startswith(("catalog.store", "catalog.features"))]

@@ -31,8 +31,8 @@ from catalog.rpc.frames import (
 )
 from catalog.rpc.request import PUSHES_MAX
 from catalog.rpc.serving import Serving
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.query import Reply
-from catalog.unchecked import evolve_unchecked
 from catalog.watch.requests import WatchBatch, WatchMany
 from quorumkit.versions import Versions
 from tests.catalog.standard import REQUESTS

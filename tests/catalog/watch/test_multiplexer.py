@@ -16,8 +16,8 @@ from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.commands import RegisterNode, RegisterService
 from catalog.features.services.values import Node, Service
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.changes import ChangeKind
-from catalog.unchecked import evolve_unchecked
 from catalog.watch import server as subscriptions
 from catalog.watch.multiplexer import Multiplexer
 from catalog.watch.requests import Watch, WatchMany

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from quorum import JournalStorage
-from quorum.core.codec import PACKED_ENTRIES_MIN, pack, unpack
+from quorum.codec import PACKED_ENTRIES_MIN, pack, unpack
 from quorum.core.effects import Persist
 from quorum.core.log import Log
 from quorum.core.messages import SnapshotMark

@@ -24,8 +24,8 @@ from quorum import (
     command,
     migration,
 )
-from quorum.machine.commands import encode
 from quorum.machine.state_machine import WithoutResult
+from quorum.objects.commands import encode
 from quorum.testing import Cluster, open_cluster
 
 

@@ -9,8 +9,8 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorum.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
 from quorum.config import Config
-from quorum.core.codec import COMMANDS_MAX, MEMBERS_BYTES_MAX
 from quorum.core.effects import Refusal
 from quorum.core.messages import (
     NAME_BYTES_MAX,

@@ -14,10 +14,10 @@ from hypothesis import strategies as st
 
 from quorum import ConfigError, Entries, Failed, MachineFailed, MachineTooOld, command, encode
 from quorum.machine import session_requests as requests
-from quorum.machine.commands import command_of
-from quorum.machine.replicated_object import with_sessions
 from quorum.machine.sessions import Sessions
 from quorum.machine.state_machine import resume_version, switch_version
+from quorum.objects.commands import command_of
+from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite import Database
 from quorum.testing import SimulationFailed, check_upgrade, open_cluster, simulate
 from tests.quorum.sqlite.shop import Shop, ShopWithPrices

@@ -10,7 +10,7 @@ import pytest
 from attrs import define, field
 
 from quorum import MachineFailed, Replicated, command
-from quorum.machine.commands import encode
+from quorum.objects.commands import encode
 from quorum.testing import check_machine
 
 pytestmark = pytest.mark.long

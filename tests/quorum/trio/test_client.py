@@ -11,11 +11,12 @@ from attrs import define, field, frozen
 
 import quorum
 from benchmarks.cluster import free_ports
-from quorum import aio, blocking, command, members
+from quorum import aio, blocking, command
 from quorum.batteries import Change, Changes, Counter, Dict, Leases, Lock, Queue, hold
-from quorum.machine.commands import encode
+from quorum.cli import members
 from quorum.net import client_port
 from quorum.net.framing import frame
+from quorum.objects.commands import encode
 from quorum.trio.remote import protocol, service
 from tests.quorum.net.test_tls import Issuer
 

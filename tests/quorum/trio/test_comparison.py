@@ -27,7 +27,7 @@ from quorum import (
 from quorum.batteries import LeaseLost, Leases, Lock, hold
 from quorum.health import check
 from quorum.machine.environment import describe_environment
-from quorum.machine.replicated_object import INLINE_VALUES_MAX
+from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import Cluster
 from quorum.trio.remote.protocol import pack_error
 
@@ -236,7 +236,7 @@ async def test_an_outvoted_leader_hands_over(autojump_clock):
 
 async def test_a_leader_that_cannot_hand_over_spreads_nothing(autojump_clock, monkeypatch):
     """It answers no read under its lease, and sends no snapshot."""
-    monkeypatch.setattr("quorum.core.comparison._hand_over", lambda _: None)
+    monkeypatch.setattr("quorum.core.extensions.comparison._hand_over", lambda _: None)
     async with running(tail_entries=0, lease_drift=0.1) as (cluster, leader, (other, wiped)):
         cluster.machines[leader].total += 1000
         await write(cluster, other, 3)

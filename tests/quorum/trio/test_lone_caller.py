@@ -7,7 +7,7 @@ import trio
 from trio.testing import assert_checkpoints
 
 from quorum import MachineFailed, Members, MemoryNetwork, MemoryStorage, NotLeader, open_server
-from quorum.core.pending import LONE_BATCHES
+from quorum.pending.requests import LONE_BATCHES
 
 
 def single_server(machine):

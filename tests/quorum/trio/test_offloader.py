@@ -17,8 +17,8 @@ from attrs import define, field
 from quorum import Config, Replicated, SnapshotFailed, command
 from quorum.machine import child_process
 from quorum.machine.child_process import ChildLost, can_fork, chunks_from_child
-from quorum.machine.conversion import Form
-from quorum.machine.replicated_object import INLINE_VALUES_MAX
+from quorum.objects.conversion import Form
+from quorum.objects.replicated_object import INLINE_VALUES_MAX
 from quorum.testing import open_cluster
 
 SIZE = 2 * INLINE_VALUES_MAX
@@ -109,7 +109,7 @@ async def test_heartbeats_continue_without_a_fork(monkeypatch):
 @pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
 def test_a_large_set_is_sorted_in_runs(monkeypatch, count):
     """So the event loop runs between them. The order is that of one call of `sorted`."""
-    monkeypatch.setattr("quorum.machine.cattrs_types._RUN_ITEMS", 4)
+    monkeypatch.setattr("quorum.objects.cattrs_types._RUN_ITEMS", 4)
     words = {str(number) for number in range(count)}
     assert sorted(words, key=int) == Form(set[str]).plain(words)
 

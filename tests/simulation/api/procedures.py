@@ -9,10 +9,10 @@ from typing import Any
 import trio
 
 from quorum import ChangeRefused, ClusterRecovered, ProposalError, SnapshotFailed, Stopped
-from quorum.backup import restore
 from quorum.batteries import Lock
-from quorum.recover import recover
-from quorum.storage.faulty_disk import FaultyDisk
+from quorum.cli.backup import restore
+from quorum.cli.recover import recover
+from quorum.testing.faulty_disk import FaultyDisk
 from tests.simulation.api.application import NEW, OLD, Release
 from tests.simulation.api.checks import require
 from tests.simulation.api.hosts import ADDRESSES, NAMES, Host, Volume, members_of

@@ -26,7 +26,7 @@ from catalog.rpc.connections import DIAL_SECONDS_MAX
 from catalog.rpc.errors import ConnectionLost, Unreachable, fault_of, raised
 from catalog.rpc.request import Push, Request, Streaming
 from catalog.rpc.serving import Dispatch
-from catalog.unchecked import evolve_unchecked
+from catalog.rpc.unchecked import evolve_unchecked
 from quorum.core.effects import Send
 from quorum.core.events import Received
 from quorum.core.messages import InstallSnapshot

@@ -1,6 +1,6 @@
 """An agent on the simulated network.
 
-It is composed as in production (`catalog.compose`), of the same parts: Raft with its driver, gossip
+It is composed as in production (`catalog.node.compose`), of the same parts: Raft with its driver, gossip
 with its driver, the registry, all tasks of servers and agents. Sockets, TLS and files are models.
 The bootstrap of the cluster is left out: its three servers know each other from the start.
 """
@@ -23,10 +23,10 @@ from catalog.api import Catalog
 from catalog.cluster.bootstrap import BootstrapState, InitialVoter
 from catalog.cluster.data_directory import DataDirectory
 from catalog.cluster.members import KnownAgents
-from catalog.compose import compose
 from catalog.config.agent import AgentConfig
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.registrar import Registrar
+from catalog.node.compose import compose
 from catalog.rpc.request import Request
 from catalog.rpc.serving import Dispatch
 from catalog.store.command import Applied

@@ -7,7 +7,7 @@ from typing import Final
 
 import rumor
 from catalog import Agent, AgentConfig, Feature, open_catalog
-from catalog.node import Reloader
+from catalog.node.running import Reloader
 from catalog_agent.features.events import EVENTS
 from catalog_agent.features.history import HISTORY
 from catalog_agent.features.queries import QUERIES

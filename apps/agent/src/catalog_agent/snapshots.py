@@ -26,9 +26,9 @@ from typing import Any, Final
 import trio
 from attrs import frozen
 
-from catalog.client import Registry
 from catalog.cluster.requests import Info
 from catalog.errors import CatalogError, ProtocolError, Refused
+from catalog.node.client import Registry
 from catalog.store.restore import SNAPSHOT_CHUNK_BYTES
 from catalog.store.snapshot import parts_by_table
 from catalog.store.snapshot_requests import OpenSnapshot, ReadSnapshot, RestoreChunk

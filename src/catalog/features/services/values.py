@@ -1,7 +1,7 @@
 """Nodes, services, the states of their checks, and views of them. All are immutable.
 
 Constructors refuse invalid arguments with an error that names the field. Values that were accepted
-before are read without validation, see `catalog.unchecked`.
+before are read without validation, see `catalog.rpc.unchecked`.
 
 Durations are in seconds, and indexes are log indexes. An instance is a service together with its
 node and the results of their checks: everything that a consumer needs to choose one.

@@ -10,8 +10,8 @@ from functools import cache
 
 from attrs import fields
 
-from quorum.core.backlog import ENTRY_BYTES
 from quorum.core.durability import HELD_MAX
+from quorum.core.extensions.backlog import ENTRY_BYTES
 from quorum.core.forwarding import SEEN_FORWARDS_MAX
 from quorum.core.raft import APPLY_AHEAD_MAX, Raft
 from quorum.core.state import UNCOMMITTED_ENTRIES_MAX, State

@@ -387,7 +387,7 @@ class Invariants:
         changed = {server for server, _ in {*old.server_ids} ^ {*new.server_ids}}
         adds_disks = old.joint and bool(changed) and changed.isdisjoint(old.outgoing)
         if old == new and (commit == 0 or adds_disks):
-            return  # the two exceptions of `quorum.core.identity`
+            return  # the two exceptions of `quorum.core.extensions.identity`
         self.counts["disk replaced"] += old == new and len(new.server_ids) < len(old.server_ids)
         if commit < before[0] or (entry is not None and entry[0] != view.term):
             raise Violation("Configuration", f"{name} changes members with {commit} committed")

@@ -19,8 +19,8 @@ from typing import Any
 
 from attrs import evolve
 
+from quorum.codec import read_version
 from quorum.config import Config
-from quorum.core.codec import read_version
 from quorum.core.effects import (
     Admit,
     Announce,

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import trio
 
-from quorum.core.lineage import succeeds
+from quorum.core.extensions.lineage import succeeds
 from quorum.core.messages import ClusterId, Members
 from quorum.errors import (
     ClusterRecovered,

@@ -16,7 +16,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeV
 import trio
 from attrs import frozen
 
-from quorum.core.codec import unpack_mark
+from quorum.codec import unpack_mark
 from quorum.core.messages import Index, Members, NodeId, Term
 from quorum.errors import (
     ClusterRecovered,
@@ -27,9 +27,9 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
-from quorum.machine.commands import Path, command_of
-from quorum.machine.failures import as_own_type
 from quorum.net.tls import Tls
+from quorum.objects.commands import Path, command_of
+from quorum.objects.failures import as_own_type
 from quorum.storage.disk import Disk
 from quorum.trio.backup_file import write_backup
 from quorum.trio.remote import protocol

@@ -8,9 +8,9 @@ from functools import lru_cache
 from typing import Any, get_args, get_origin, get_type_hints
 
 from quorum.errors import MachineTooOld
-from quorum.machine.commands import Command, Path, marked
-from quorum.machine.migrations import is_migration
-from quorum.machine.replicated_object import Replicated, part_of
+from quorum.objects.commands import Command, Path, marked
+from quorum.objects.migrations import is_migration
+from quorum.objects.replicated_object import Replicated, part_of
 
 CACHED_MAX = 1024
 """Methods whose converters are kept."""

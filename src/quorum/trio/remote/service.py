@@ -13,7 +13,7 @@ import cbor2
 import trio
 from attrs import evolve
 
-from quorum.core.codec import pack_mark
+from quorum.codec import pack_mark
 from quorum.core.messages import Index
 from quorum.errors import (
     CommandFailed,
@@ -23,11 +23,11 @@ from quorum.errors import (
     ProtocolError,
     Unavailable,
 )
-from quorum.machine.failures import details_of
-from quorum.machine.replicated_object import Replicated, part_of
 from quorum.machine.session_requests import HEADER_BYTES, Request, parse
 from quorum.net.connection import Connection
 from quorum.net.tcp import TcpLinks
+from quorum.objects.failures import details_of
+from quorum.objects.replicated_object import Replicated, part_of
 from quorum.storage import CHUNK_BYTES, StoredSnapshot
 from quorum.trio.calls import encode_call
 from quorum.trio.remote import protocol

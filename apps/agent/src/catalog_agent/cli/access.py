@@ -45,7 +45,7 @@ from catalog.features.acl.values import (
     ResolvedToken,
     Token,
 )
-from catalog.unchecked import evolve_unchecked
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.cli.parameters import Input, Names, duration

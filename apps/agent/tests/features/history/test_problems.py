@@ -8,7 +8,7 @@ from typing import Any
 
 import trio
 
-from catalog.certificate_expiry import CertificateExpiry
+from catalog.node.certificate_expiry import CertificateExpiry
 from catalog_agent.features.history.problems import LOOK_SECONDS, ProblemReports
 
 

@@ -23,7 +23,7 @@ from catalog_agent.features.history.values import Problem
 
 if TYPE_CHECKING:
     from catalog import RunningNode
-    from catalog.certificate_expiry import CertificateExpiry
+    from catalog.node.certificate_expiry import CertificateExpiry
 
 
 log = logging.getLogger("catalog")

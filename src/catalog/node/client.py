@@ -1,0 +1,194 @@
+"""The methods of every registry, for a node in this process and for one in another process.
+
+    worker = await registry.do(Claim("h100", job="train"))
+    workers = await registry.read(Workers())
+    async for free in registry.watch(Workers(free="h100")): ...
+
+Each method sends requests with `ask`, which brings them to a node that can answer them.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from functools import cached_property
+from random import Random
+from typing import Any, Final, Generic, TypeVar
+
+import attrs
+import trio
+
+from catalog.cluster.requests import Info, Member, Members
+from catalog.errors import ServersNeeded, Unavailable
+from catalog.rpc.request import Consistency, Request
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command
+from catalog.store.content import BaseTable
+from catalog.store.query import Query, Reply
+from catalog.store.write import Write
+from catalog.watch.multiplexer import Direct, Multiplexer, Transport
+from catalog.watch.subscriptions import Subscribing, TableSubscription
+from quorumkit.backoff import pauses
+
+T = TypeVar("T")
+
+WATCH_PAUSE_SECONDS: Final = (0.1, 5.0)
+"""The first and the longest pause of a watch while no server answers."""
+WATCH_SECONDS_MAX: Final = 30.0
+"""A watch compares its result at least so often. An index does not show that the cluster was
+rebuilt, or that the reader's permissions have changed."""
+
+
+class Registry(ABC):
+    """A registry as its users see it; `open_node` and `connect_node` return one.
+
+    Methods raise `NoLeader`, `NoServers` or `Busy` when nothing was done and a retry is safe, and
+    `Indeterminate` when a write may or may not have happened; see `catalog.errors`.
+    """
+
+    nursery: trio.Nursery
+    """The nursery for background tasks, which end with the node or the connection."""
+    random: Random
+    """The source of all random decisions."""
+    is_remote: bool = True
+    """True if this process can go on while its node is restarted."""
+    multiplexed: bool = True
+    """True if all subscriptions can share one request."""
+
+    @abstractmethod
+    async def ask(self, request: Request[T]) -> T:
+        """Send a request, and return the result."""
+
+    def at(self, datacenter: str) -> Registry:
+        """Return the registry of another data centre, with the same methods.
+
+        They raise `NoPath` if no server there is known or can be reached, and `ValueError` if they
+        concern the node itself. A subscription logs a warning instead, and waits for a server.
+        """
+        return Scoped(self, datacenter=datacenter)
+
+    def with_token(self, secret: str) -> Registry:
+        """Return the same registry for the holder of a token, see docs/access-control.md."""
+        return Scoped(self, acl_token=secret)
+
+    async def do(self, command: Command[T]) -> T:
+        """Have the leader append a command to the log; return its result once it is applied.
+
+        Raises:
+            Refused: the command refused to run, and nothing changed.
+
+        """
+        result: T = (await self.ask(Write(command))).result()
+        return result
+
+    async def read(self, query: Query[T]) -> T:
+        """Return the result of a query. It sees all earlier writes, unless it is `STALE`.
+
+        `ask(query)` returns the result together with its index and its age.
+        """
+        return (await self.ask(_checked(query))).value
+
+    def watch(self, query: Query[T]) -> AsyncIterator[T]:
+        """Return an iterator over the result of a query: the present one, then each new one.
+
+        Results between two steps of the iterator are skipped. While no server answers, it waits.
+        """
+        return Results(self, _checked(query))
+
+    def subscribe(
+        self, table: BaseTable[T, Any], index: str = "", value: str = "", /
+    ) -> Subscribing[TableSubscription[T]]:
+        """Follow the rows of a table, or those with a value in an index: all, then each change.
+
+        async with registry.subscribe(WORKERS, "model", "h100") as workers:
+            async for update in workers:  # a tuple of rows, then RowChanges
+                print(workers.view)
+
+        Unlike `watch`, it transfers only the changes. The index `"key"` selects one row. After a
+        lost connection it continues with another server, without a gap; until then `view` still
+        answers, and `age` says how old it is. No block is needed for the changes alone.
+
+        The iterator raises `PermissionDenied`, or `ValueError` if the servers have no such table or
+        index. The subscription keeps trying after both.
+        """
+        one = TableSubscription(table, index, value, self._transport, random=self.random)
+        return Subscribing(one, self.nursery)
+
+    @cached_property
+    def _transport(self) -> Transport:
+        """Carries the requests of all subscriptions."""
+        return Multiplexer(self.ask, self.nursery) if self.multiplexed else Direct(self.ask)
+
+    async def members(self) -> tuple[Member, ...]:
+        """Return all members that the node knows by gossip, including itself, sorted by name."""
+        return await self.ask(Members())
+
+    async def info(self) -> dict[str, Any]:
+        """Return a summary of the node: the fields of `AgentInfo`, as JSON values."""
+        info = await self.ask(Info())
+        fields = attrs.asdict(info, recurse=False)
+        return {**fields, "agent": info.agent.value, "peers": dict(info.peers)}
+
+
+def _checked(query: Query[T]) -> Query[T]:
+    if not isinstance(query, Request):
+        raise TypeError(
+            f"expected an object of a subclass of catalog.Query, not {query!r:.200}; send a "
+            f"command with `do`"
+        )
+    return query
+
+
+class Scoped(Registry):
+    """Passes requests to another registry, and adds a data centre or a token to each one."""
+
+    def __init__(self, inner: Registry, **fields: str) -> None:
+        Request(**fields)  # raises an error for invalid names
+        self._inner: Registry = inner
+        self._fields: dict[str, str] = fields
+        if isinstance(inner, Scoped) and inner._fields:  # the later token or data centre counts
+            self._inner, self._fields = inner._inner, inner._fields | fields  # noqa: SLF001 - its own class
+        self.nursery = inner.nursery
+        self.random = inner.random
+        self.is_remote = inner.is_remote
+        self.multiplexed = inner.multiplexed and not fields
+
+    async def ask(self, request: Request[T]) -> T:
+        """See `Registry.ask`."""
+        return await self._inner.ask(
+            evolve_unchecked(request, **self._fields) if self._fields else request
+        )
+
+
+class Results(AsyncIterator[T], Generic[T]):
+    """The changing result of a query. A step that is cancelled misses nothing."""
+
+    def __init__(self, registry: Registry, query: Query[T]) -> None:
+        self._registry = registry
+        self._query = query
+        self._last: Reply[T] | None = None
+
+    async def __anext__(self) -> T:
+        pause = pauses(*WATCH_PAUSE_SECONDS, self._registry.random)
+        while True:
+            try:
+                last, self._last = self._last, await self._next_reply()
+            except ServersNeeded:
+                raise
+            except Unavailable:
+                await trio.sleep(next(pause))
+                continue
+            if last is None or last.value != self._last.value:
+                return self._last.value
+
+    async def _next_reply(self) -> Reply[T]:
+        ask, query = self._registry.ask, self._query
+        if self._last is None:
+            return await ask(query)
+        index = self._last.index
+        wait, stale = min(query.wait, WATCH_SECONDS_MAX), Consistency.STALE
+        reply = await ask(evolve_unchecked(query, after=index, wait=wait, consistency=stale))
+        if reply.index >= index:
+            return reply
+        # This replica is behind, or the cluster was rebuilt. Only the leader knows which is true.
+        return await ask(evolve_unchecked(query, after=None, consistency=Consistency.DEFAULT))

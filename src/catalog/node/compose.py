@@ -1,0 +1,92 @@
+"""The composition of a node, given a network and a disk; the clock is trio's.
+
+`catalog.node.open` passes sockets and files. The simulation passes models of them, with a clock of its
+own, and so runs the same composition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from random import Random
+
+import trio
+
+import rumor
+from catalog.cluster.data_directory import DataDirectory
+from catalog.cluster.membership import open_membership
+from catalog.config.agent import AgentConfig
+from catalog.config.tls import Trust
+from catalog.node.feature import Feature
+from catalog.node.running import Reloader, RunningNode
+from catalog.node.server import CLUSTER, MakeStore
+from catalog.rpc.network import Network
+from catalog.store.schema import Schema
+from catalog.store.store import Store
+from catalog.wan.pool import open_pool
+from quorumkit.nursery import background_tasks
+
+
+@asynccontextmanager
+async def compose(
+    config: AgentConfig,
+    features: Sequence[Feature],
+    network: Network,
+    home: DataDirectory,
+    *,
+    wan: Network | None = None,
+    trust: Trust | None = None,
+    discover: rumor.Discovery | None = None,
+    reload: Reloader | None = None,
+    random: Random | None = None,
+    machine: MakeStore = Store,
+    wall_clock: Callable[[], float] = trio.current_time,
+) -> AsyncIterator[RunningNode]:
+    """Run a node until the block ends.
+
+    Args:
+        config: its settings.
+        features: what it offers.
+        network: its transports in the gossip pool of its data centre.
+        home: its disk.
+        wan: its transports in the WAN gossip pool; `None`: it is not in it.
+        trust: the certificates that `RunningNode.renew_certificates` reads again.
+        discover: returns more addresses to join.
+        reload: answers `Reload`.
+        random: the source of all random decisions.
+        machine: makes the replicated state machine.
+        wall_clock: returns the time of day, in seconds since 1970.
+
+    Raises:
+        ConfigError: the features do not fit each other or the settings.
+        StartError: the node cannot run with these settings, or no address in `join` answers.
+        AgentFailed: the server had to stop; the block was cancelled.
+
+    """
+    random = random or Random()
+    versions = Schema((CLUSTER, *features)).supported
+    async with AsyncExitStack() as stack:
+        pool = None
+        if wan is not None:
+            pool = await stack.enter_async_context(open_pool(config, wan, random))
+        membership = await stack.enter_async_context(
+            open_membership(config, network, home, features=versions, random=random)
+        )
+        exits = stack.enter_context(ExitStack())
+        nursery = await stack.enter_async_context(background_tasks())
+        node = RunningNode(
+            membership,
+            features,
+            network=network,
+            pool=pool,
+            nursery=nursery,
+            exits=exits,
+            random=random,
+            wall_clock=wall_clock,
+            machine=machine,
+            trust=trust,
+            reload=reload,
+        )
+        await membership.join(discover)
+        await node.start()
+        yield node

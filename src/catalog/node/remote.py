@@ -1,0 +1,160 @@
+"""The client of an agent in another process; it is not a member of the cluster.
+
+Requests about the agent itself (registrations, heartbeats, members, info) go to that agent only.
+All others can be answered by any agent. So if this one does not respond, the client asks the
+servers that it has learned of, and subscriptions continue there.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from math import inf
+from random import Random
+from typing import Final, TypeVar
+
+import trio
+
+from catalog.cluster.requests import Info, MemberHealth, Members, Role
+from catalog.config.addresses import parse_address
+from catalog.config.tls import Trust
+from catalog.errors import CatalogError, NoServers, PermissionDenied
+from catalog.node.client import Registry
+from catalog.rpc.codec import unpacked
+from catalog.rpc.connections import SocketConnections, open_connections
+from catalog.rpc.forward import Forwarder, RetryBudget, shuffled
+from catalog.rpc.request import Answerer, Request
+from catalog.rpc.unchecked import evolve_unchecked
+from quorumkit.addresses import Address
+from quorumkit.nursery import background_tasks
+from quorumkit.system import require_trio
+
+log = logging.getLogger("catalog")
+
+T = TypeVar("T")
+
+HOLD_SECONDS: Final = 7.0
+WATCH_SECONDS: Final = 10.0
+"""Time between two polls of the agent. A closed connection is noticed immediately."""
+RETRY_SECONDS: Final = 0.5
+"""Time between two polls of an agent that does not respond."""
+LEARN_SECONDS: Final = 60.0
+"""Time between two requests for the list of members, which can be long."""
+
+
+class RemoteRegistry(Registry):
+    """A connection to an agent in another process; made by `connect_node`."""
+
+    def __init__(
+        self,
+        connections: SocketConnections,
+        home: Address,
+        nursery: trio.Nursery,
+        *,
+        hold: float,
+        token: str = "",
+    ) -> None:
+        self._token = token
+        self.random = Random()
+        self.nursery = nursery
+        self._servers: list[Address] = []
+        self._list_at = -inf
+        """The time from which the members may be listed again."""
+        self._connections = connections
+        self._address = home
+        self._home = Forwarder(connections, lambda: [home], hold=hold, random=self.random)
+        self._anyone = Forwarder(
+            connections,
+            lambda: [home, *(one for one in self._servers if one != home)],
+            hold=hold,
+            random=self.random,
+        )
+
+    async def ask(self, request: Request[T]) -> T:
+        """See `Registry.ask`."""
+        if self._token and not request.acl_token:
+            request = evolve_unchecked(request, acl_token=self._token)
+        route = self._home if request.ANSWERER is Answerer.AGENT else self._anyone
+        answer: T = unpacked(await route.ask(request))
+        return answer
+
+    async def watch_agent(self) -> None:
+        """Learn which servers there are, from the agent or else from them, until cancelled."""
+        while True:
+            try:
+                await self._learn_servers(self._home)
+            except CatalogError as error:
+                log.info("the agent does not respond: %s", error)
+                self._list_at = -inf
+                if self._servers:  # the agent may be a server that was replaced for good
+                    with suppress(CatalogError):
+                        await self._learn_servers(self._anyone)
+                await trio.sleep(RETRY_SECONDS)
+            else:
+                with trio.move_on_after(WATCH_SECONDS):
+                    await self._connections.wait_end(self._address)
+
+    async def _learn_servers(self, route: Forwarder) -> None:
+        """Ask a server for its peers, which needs no permission, or another agent for members."""
+        addresses = list(unpacked(await route.ask(Info(), hold=0.0)).peers.values())
+        if not addresses and trio.current_time() >= self._list_at:
+            with suppress(PermissionDenied):  # the user's own requests report the error
+                members = unpacked(await route.ask(Members(acl_token=self._token)))
+                addresses = [
+                    member.address
+                    for member in members
+                    if member.role is Role.SERVER and member.health is MemberHealth.ALIVE
+                ]
+            self._list_at = trio.current_time() + LEARN_SECONDS
+        if addresses:
+            self._servers = shuffled(map(parse_address, filter(None, addresses)), self.random)
+
+
+@asynccontextmanager
+async def connect_node(
+    address: str,
+    *,
+    cluster: str | None = None,
+    hold: float = HOLD_SECONDS,
+    trust: Trust | None = None,
+    token: str = "",
+    wait: bool = False,
+) -> AsyncIterator[RemoteRegistry]:
+    """Talk to the node at `address` for as long as the block lasts, without joining its cluster.
+
+    The client can send the commands and queries of every feature that this node has.
+
+    Args:
+        address: `host:port` of any agent.
+        cluster: refuse an agent of another cluster; `None`: accept any cluster.
+        hold: for how many seconds a request is tried while no agent can be reached.
+        trust: the certificates for TLS, if the agents use it.
+        token: the secret of an access token, if the agents use them; see docs/access-control.md.
+        wait: try the first connection for `hold` seconds, too: the agent may still be starting.
+            Without this, the first connection fails at once.
+
+    Raises:
+        ConfigError: `address` is not `host:port`.
+        NoServers: no agent of `cluster` answers at this address.
+
+    """
+    require_trio("catalog")
+    home = parse_address(address)
+    async with open_connections(cluster=cluster or "", name="", trust=trust) as connections:
+        await _reach(connections, home, RetryBudget(hold if wait else 0.0, Random()))
+        async with background_tasks() as nursery:
+            client = RemoteRegistry(connections, home, nursery, hold=hold, token=token)
+            nursery.start_soon(client.watch_agent)
+            yield client
+
+
+async def _reach(connections: SocketConnections, address: Address, budget: RetryBudget) -> None:
+    """Make the first connection; an agent that refuses the handshake is not tried again."""
+    while True:
+        try:
+            return await connections.check(address)
+        except NoServers as error:
+            if not isinstance(error.__cause__, OSError | trio.TooSlowError):
+                raise
+            await budget.pause(error)

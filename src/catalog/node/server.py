@@ -1,0 +1,245 @@
+"""A running server: Raft with the store as its state machine, and the features' server parts."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from math import inf
+from random import Random
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+
+import trio
+
+import quorum
+from catalog.cluster.autopilot_task import Autopilot
+from catalog.cluster.bootstrap import BootstrapState
+from catalog.cluster.leader_task import GRACE_SECONDS, check_leader, repeat_while_leading
+from catalog.cluster.membership import Membership
+from catalog.cluster.requests import Member
+from catalog.cluster.settings import AUTOPILOT_TABLE, AutopilotSettings, SetAutopilotConfig
+from catalog.cluster.snapshot_downloads import Snapshots
+from catalog.errors import AgentFailed, CatalogError, StartError
+from catalog.node.feature import (
+    Feature,
+    LeaderWork,
+    Part,
+    guard_of,
+    protected_handlers,
+    require_part,
+)
+from catalog.rpc.request import answered_by, handlers_of
+from catalog.store.command import Applied, Command
+from catalog.store.query import Query
+from catalog.store.replica import Replica
+from catalog.store.store import Store
+from catalog.watch.server import Subscriptions
+
+if TYPE_CHECKING:
+    from catalog.node.running import RunningNode
+
+log = logging.getLogger("catalog")
+
+P = TypeVar("P", bound=Part)
+T = TypeVar("T")
+
+MakeStore: TypeAlias = Callable[[Sequence[Feature]], Store]
+
+CLUSTER: Final = Feature("cluster", [AUTOPILOT_TABLE], [SetAutopilotConfig])
+"""The kernel's own part of the replicated state."""
+VERSIONS_SECONDS: Final = 5.0
+"""Interval at which the leader looks whether the removal of a server lets it raise versions."""
+FAULT_SECONDS: Final = 5.0
+"""Pause after an unexpected error in `Feature.on_leader`."""
+RESTORES: Final = ("", "", "")
+"""The topic of no table. Only a restore, which wakes the readers of all topics, changes it."""
+
+SERVER_REQUESTS: Final = tuple(
+    kind
+    for one in (Replica, Autopilot, AutopilotSettings, Snapshots, Subscriptions)
+    for kind in answered_by(one)
+)
+"""The requests of the kernel that servers answer."""
+
+
+class RunningServer:
+    """A node's Raft server, as `Feature.on_leader` and `Feature.on_server` get it.
+
+    Its methods act on this server's own replica. They need no token, and are never forwarded: they
+    raise the errors of `quorum`, such as `NotLeader`. If such an error ends a handler, the request
+    is passed on to the leader.
+    """
+
+    def __init__(
+        self, node: RunningNode, raft: quorum.Server, db: Store, state: BootstrapState
+    ) -> None:
+        config = node.config
+        self.node = node
+        self.raft = raft
+        self._started = trio.current_time()
+        self.db = db
+        """The tables of this replica. Only commands may change them."""
+        self.replica = Replica(raft, db, state.digest, node.agents.common_features)
+        settings = AutopilotSettings(self.replica, config.autopilot)
+        self.autopilot = Autopilot(
+            raft, node.agents, state, lambda: settings.in_force().config, lambda: db.versions
+        )
+        self.parts: list[Part] = []
+        for feature in node.features:
+            for construct in feature.on_server:
+                self.parts.append(construct(self))
+        kernel = dict(self.replica.handlers())
+        kernel |= handlers_of(
+            self.autopilot,
+            settings,
+            Snapshots(self.replica),
+            Subscriptions(self.replica),
+        )
+        guard = guard_of(self.parts, required=config.acl.enabled)
+        self.handlers = protected_handlers(kernel, self.parts, guard, node.requests)
+        """The handlers of the requests that this server answers."""
+
+    def part(self, kind: type[P]) -> P:
+        """Return the server's part of a class; raise `ConfigError` if it has none."""
+        return require_part(self.parts, kind)
+
+    async def do(self, command: Command[T]) -> T:
+        """Append a command to the log; return its result once it is applied.
+
+        Raises:
+            Refused: the command refused to run, and nothing changed.
+
+        """
+        result: T = (await self.propose(command)).result()
+        return result
+
+    async def propose(self, command: Command[Any]) -> Applied:
+        """Append a command to the log as `do` does, but return a refusal instead of raising it."""
+        return await self.replica.propose(command)
+
+    async def read(self, query: Query[T]) -> T:
+        """Return the result of a query. It sees all earlier writes, unless it is `STALE`."""
+        return (await self.replica.read(query)).value
+
+    async def members(self) -> tuple[Member, ...]:
+        """Return all members that gossip knows, also those that failed or left, sorted by name."""
+        await trio.lowlevel.checkpoint()
+        return tuple(one.to_member() for one in self.node.agents.known.values())
+
+    @property
+    def knows_all_members(self) -> bool:
+        """False in the server's first minute, in which `members` may lack some that are alive."""
+        return trio.current_time() - self._started >= GRACE_SECONDS
+
+    async def barrier(self) -> None:
+        """Wait until `db` has all writes that were acknowledged before this call."""
+        await self.replica.barrier()
+
+    def check_leader(self) -> None:
+        """Raise `NotLeader` unless this server leads."""
+        check_leader(self.raft)
+
+    def outage(self) -> str:
+        """Describe why there is no leader."""
+        return self.autopilot.outage()
+
+    async def while_leading(
+        self,
+        work: Callable[[], Awaitable[float]],
+        *,
+        wait_change: Callable[[], Awaitable[None]] | None = None,
+        collect: float = 0.0,
+    ) -> None:
+        """Repeat some work while this server leads, until cancelled.
+
+        Args:
+            work: returns the seconds until it is due again. It also runs after each election.
+            wait_change: waits for a change that makes the work due; by default, of the members,
+                or a restore.
+            collect: seconds to wait for further changes after the first one.
+
+        """
+        wait_change = wait_change or self._wait_members_or_restore
+        await repeat_while_leading(self.raft, work, wait_change=wait_change, collect=collect)
+
+    async def run(self) -> None:
+        """Run the tasks of the kernel and of the features, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.replica.run)
+            nursery.start_soon(self.autopilot.run)
+            for part in self.parts:
+                nursery.start_soon(part.run)
+            nursery.start_soon(self.while_leading, self._raise_versions)
+            for feature in self.node.features:
+                for work in feature.on_leader:
+                    nursery.start_soon(self.while_leading, partial(self._do_work, work))
+
+    async def _wait_members_or_restore(self) -> None:
+        with trio.CancelScope() as scope:
+            self.db.attach(RESTORES, scope.cancel)
+            try:
+                await self.node.agents.wait_change()
+            finally:
+                self.db.detach(RESTORES, scope.cancel)
+
+    async def _do_work(self, work: LeaderWork) -> float:
+        """Run a feature's work. A fault in it would otherwise end one leader after the other."""
+        try:
+            seconds = await work(self)
+            return inf if seconds is None else max(0.0, seconds)
+        except (quorum.QuorumError, CatalogError):
+            raise  # `while_leading` repeats the work soon
+        except Exception:
+            log.exception("the leader's work failed, and is repeated in %g s", FAULT_SECONDS)
+            return FAULT_SECONDS
+
+    async def _raise_versions(self) -> float:
+        await self.replica.raise_versions()
+        return VERSIONS_SECONDS
+
+
+class ServerTask:
+    """The life of a server: it bootstraps or joins the cluster, and then takes part in Raft."""
+
+    def __init__(
+        self, node: RunningNode, membership: Membership, parts: Sequence[Part], machine: MakeStore
+    ) -> None:
+        self.state: RunningServer | str = "the servers have not found each other yet"
+        """The server while it runs, or else the reason why it does not."""
+        self.ready = trio.Event()
+        """Set as soon as requests can be accepted; they are held until there is a leader."""
+        self._node = node
+        self._membership = membership
+        self._parts = parts
+        """The parts of the node, which report a failure."""
+        self._machine = machine
+
+    async def run(self) -> None:
+        """Run the server until cancelled; raise `StartError` or `AgentFailed` if it cannot."""
+        node = self._node
+        setup = await self._membership.bootstrap(self._enter)
+        db = self._machine((CLUSTER, *node.features))
+        try:
+            async with quorum.open_server(
+                node.name,
+                db,
+                storage=setup.storage,
+                links=setup.links,
+                config=node.config.raft,
+                random=Random(node.random.getrandbits(64)),
+            ) as raft:
+                server = RunningServer(node, raft, db, setup.state)
+                self._enter(server)
+                await server.run()
+        except (quorum.QuorumError, OSError) as error:
+            if isinstance(self.state, str):
+                raise StartError(str(error)) from error
+            if node.agents.bootstrapped:
+                self._enter("this server has stopped")  # from now on the others answer
+                for part in self._parts:
+                    await part.report_failure(error)
+            raise AgentFailed(str(error)) from error
+
+    def _enter(self, state: RunningServer | str) -> None:
+        self.state = state
+        self.ready.set()

@@ -1,0 +1,1 @@
+"""The tools of an operator, one module for each subcommand."""

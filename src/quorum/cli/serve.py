@@ -1,0 +1,143 @@
+r"""Run one server of a replicated class until SIGTERM or SIGINT. Programs use `quorum.connect`.
+
+A cluster of one server, for development:
+
+    python -m quorum serve shop:Shop --data-dir data --listen 127.0.0.1:7000
+
+One of three servers. All of them get the same --members:
+
+    python -m quorum serve shop:Shop --data-dir /var/lib/shop --name ann --http 10.0.0.1:7080 \
+        --members ann=10.0.0.1:7000,bob=10.0.0.2:7000,cem=10.0.0.3:7000
+
+A server whose name is not in --members waits until `python -m quorum members ... add` adds it.
+Options replace variables such as QUORUM_NAME, which replace the settings of the file --config.
+
+The exit status is 0 after a signal, 1 if the server could not start or had to stop, and 2 for
+invalid arguments.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from argparse import ArgumentParser, Namespace, RawDescriptionHelpFormatter
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any, Final
+
+import trio
+
+from quorum.cli.monitoring import Monitoring
+from quorum.errors import ConfigError, MachineFailed, ProposalError, QuorumError
+from quorum.settings import Settings, make_settings, parse_members, read_settings
+from quorum.trio.replica import open_replica
+from quorum.trio.server import Server
+from quorumkit.addresses import parse_address
+from quorumkit.listeners import open_tcp_listeners
+from quorumkit.nursery import background_tasks
+from quorumkit.system import STOP_SIGNALS
+
+ONLY_NAME: Final = "n1"
+"""The default name of a server that is a cluster by itself."""
+
+HAND_OVER_TIMEOUTS: Final = 2
+"""Election timeouts for which a leader that is about to stop tries to find a successor."""
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the command; see the module's docstring."""
+    options = _parser().parse_args(arguments)
+    try:
+        state = _load(options.state)
+        logging.basicConfig(level=options.log_level, format="%(asctime)s %(levelname)s %(message)s")
+        trio.run(_serve, state, _settings(options, state), options.http)
+    except MachineFailed:
+        raise  # its traceback leads into the application's code
+    except (QuorumError, OSError) as error:
+        sys.stderr.write(f"error: {error}\n")
+        return 1
+    return 0
+
+
+async def _serve(state: object, settings: Settings, http: tuple[str, int] | None) -> None:
+    with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
+        async with (
+            open_replica(settings.name, state, **settings.parts()) as replica,
+            background_tasks() as nursery,
+        ):
+            if http is not None:
+                listeners = await open_tcp_listeners(http)
+                nursery.start_soon(
+                    trio.serve_listeners, Monitoring(replica.server).answer, listeners
+                )
+            await anext(signals)
+            with trio.move_on_after(HAND_OVER_TIMEOUTS * settings.raft.election_timeout):
+                await _hand_over(replica.server)
+
+
+async def _hand_over(server: Server) -> None:
+    """Pass leadership on, so that clients need not wait for an election."""
+    if server.is_leader and len(server.statistics().members.voters) > 1:
+        with suppress(ProposalError):
+            await server.transfer_leadership()
+
+
+def _load(target: str) -> object:
+    """Return a new object of the class `module:Class`."""
+    try:
+        make = resolve_name(target)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise ConfigError(
+            f"{target} cannot be loaded, {error}: write module:Class, and run this command in the "
+            f"module's directory"
+        ) from error
+    if not callable(make):
+        raise ConfigError(f"{target} must be a class, or a function that returns a new object")
+    return make()
+
+
+def _settings(options: Namespace, state: object) -> Settings:
+    """Combine the options, the variables and the file, and add the defaults of this command."""
+    found, source = read_settings(options.config, environment="QUORUM_")
+    for name in ("name", "cluster", "directory", "members", "listen"):
+        if getattr(options, name) is not None:
+            found[name] = getattr(options, name)
+    tls: dict[str, Any] = dict(zip(("certificate", "key", "authority"), options.tls, strict=False))
+    if options.tls_clients:
+        tls["clients"] = options.tls_clients
+    if tls:
+        found["tls"] = found.get("tls", {}) | tls
+    found.setdefault("cluster", type(state).__name__.lower())
+    if "directory" not in found:
+        raise ConfigError("--data-dir is missing")
+    if "members" not in found and options.config is None:
+        if "listen" not in found:
+            raise ConfigError("give --members, or --listen for a cluster of one server")
+        found["members"] = {found.setdefault("name", ONLY_NAME): found["listen"]}
+    for name, address in parse_members(found.get("members", {})).items():
+        if address == found.get("listen"):
+            found.setdefault("name", name)
+    return make_settings(found, f"the options, {source}")
+
+
+def _parser() -> ArgumentParser:
+    parser = ArgumentParser(
+        prog="python -m quorum serve",
+        description=__doc__,
+        formatter_class=RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("state", metavar="MODULE:CLASS", help="the class, or a function that makes a new object")
+    add("--data-dir", dest="directory", type=Path, help="this server's own directory")
+    add("--name", help="by default the member whose address is --listen")
+    add("--listen", metavar="HOST:PORT", help="for servers and clients; by default as in --members")
+    add("--members", metavar="NAME=HOST:PORT,...", help="the first members; never change the names")
+    add("--cluster", help="the cluster's name; by default that of the class, in lower case")
+    add("--http", type=parse_address, metavar="HOST:PORT", help="/health/{live,ready} and /metrics")
+    add("--tls", nargs=3, default=(), metavar=("CERT", "KEY", "CA"), help="PEM files")
+    add("--tls-clients", metavar="NAME,...", help="names in the certificates of clients")
+    add("--config", type=Path, metavar="FILE", help="TOML; see `quorum.settings`")
+    add("--log-level", type=str.upper, default="INFO", choices=("DEBUG", "INFO", "WARNING"))
+    return parser

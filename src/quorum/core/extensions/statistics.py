@@ -1,0 +1,118 @@
+"""A summary of a core's state, for monitoring and tests."""
+
+from __future__ import annotations
+
+from quorum.core.effects import Role
+from quorum.core.extensions import readiness
+from quorum.core.lease import lease_end
+from quorum.core.messages import ClusterId, Index, Members, NodeId, ServerId, Term
+from quorum.core.state import Difference, State
+from quorum.core.values import frozen
+
+
+@frozen
+class Statistics:
+    """The state of a server, for monitoring and tests."""
+
+    id: NodeId
+    role: Role
+    term: Term
+    vote: NodeId | None
+    leader: NodeId | None
+    commit: Index
+    cluster_commit: Index
+    """The highest commit index that a leader has reported; it may be beyond the local log."""
+    applied: Index
+    first_index: Index
+    last_index: Index
+    last_term: Term
+    snapshot_index: Index
+    durable: Index
+    members: Members
+    members_index: Index
+    match: tuple[tuple[NodeId, Index], ...]
+    """On a leader, the matchIndex of each follower."""
+    contacts: tuple[tuple[NodeId, float], ...]
+    """On a leader, the time of each follower's last answer, on the clock of `step`."""
+    lease_end: float
+    """The end of the leader's lease (`Config.lease_drift`), on the clock of `step`; minus infinity
+    without a lease."""
+    uncommitted_bytes: int
+    version: int
+    """The state machine version of the newest committed entry or snapshot."""
+    versions: tuple[tuple[NodeId, int], ...]
+    """When leading: the highest version that each follower supports; 0 if unknown."""
+    caught_up: bool
+    """True once the state machine has caught up with the commit index since the server started
+    or last received a snapshot."""
+    removed: bool
+    """The other servers have removed this one from the cluster."""
+    silent: tuple[NodeId, ...]
+    """Voters that do not answer; empty while a leader is known, unless it is this server."""
+    stalled: bool
+    """A write has been under way for longer than `Config.disk_grace`."""
+    vote_counts: bool
+    """A committed configuration names this server, with its data directory, as a voter."""
+    lost: tuple[NodeId, ...]
+    """Voters that have lost their data, if no leader can be elected without them."""
+    awaited_cluster: ClusterId
+    """The ID of a cluster that this server has found, while it has none of its data."""
+    server_id: ServerId
+    """Identifies this server's data directory."""
+    cluster_id: ClusterId
+    """Identifies the cluster; empty before its bootstrap."""
+    compared: Index = 0
+    """The newest index at which a majority is known to have had this server's state."""
+    difference: Difference | None = None
+    """How this server's state differs from that of others; None if it is not known to."""
+    outvoted: tuple[NodeId, ...] = ()
+    """The other voters whose states were last seen to differ from that of the majority."""
+    awaits_comparison: bool = False
+    """This server differed from the majority before its restart, and was not compared since."""
+    promotes_learners: bool = False
+    """A layer above Raft makes each learner a voter, also one that is not `Members.joining`."""
+
+
+def statistics_of(state: State) -> Statistics:
+    """Return the summary of a state."""
+    log = state.log
+    return Statistics(
+        id=state.id,
+        role=state.role,
+        term=state.term,
+        vote=state.vote,
+        leader=state.leader,
+        commit=state.commit,
+        cluster_commit=max(state.commit, state.leader_commit),
+        applied=state.applied,
+        first_index=log.first,
+        last_index=log.last_index,
+        last_term=log.last_term,
+        snapshot_index=log.mark.index,
+        durable=state.gate.durable,
+        members=log.members,
+        members_index=log.members_index,
+        match=tuple((name, peer.match) for name, peer in state.peers.items()),
+        contacts=tuple((name, peer.contact) for name, peer in state.peers.items()),
+        lease_end=lease_end(state) if state.is_leader else float("-inf"),
+        uncommitted_bytes=state.uncommitted_bytes,
+        version=log.version_at(state.commit),
+        versions=tuple((name, peer.version) for name, peer in state.peers.items()),
+        caught_up=state.caught_up,
+        removed=state.removed,
+        silent=readiness.silent_voters(state),
+        stalled=state.stalled,
+        vote_counts=readiness.vote_counts(state),
+        lost=readiness.lost_majority(state),
+        awaited_cluster="" if log.last_index else state.known_cluster,
+        server_id=state.identity.server_id,
+        cluster_id=log.members.cluster_id,
+        compared=state.comparison.agreed,
+        difference=state.comparison.difference,
+        awaits_comparison=state.comparison.was_outvoted and not state.comparison.decided,
+        outvoted=tuple(
+            name
+            for name, disk in log.members.server_ids
+            if state.comparison.outvoted_peers.get(name) == disk
+        ),
+    )

@@ -1,0 +1,1 @@
+"""Replicated objects: `@command` methods, the types of their values, schemas and snapshots."""

@@ -1,0 +1,207 @@
+"""Converts typed values to and from CBOR with cattrs, for replicated objects.
+
+Dicts keep their order, since a machine may depend on it. Sets have none that two processes agree
+on, so they are written sorted by their elements' bytes: equal values have equal bytes. A field that
+a class does not know is refused, not skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from datetime import UTC, datetime, time, timedelta, timezone
+from decimal import Context, Decimal
+from heapq import merge
+from itertools import islice
+from types import NoneType
+from typing import Annotated, Any, Final, Literal, TypeVar, get_args, get_origin
+
+import cbor2
+from cattrs import StructureHandlerNotFoundError
+from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn
+from cattrs.preconf.cbor2 import Cbor2Converter, configure_converter
+
+from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.object_graph import field_names
+from quorum.objects.pydantic_models import field_type_hooks, is_field_type, is_model, model_hooks
+from quorum.objects.records import as_key, field_hints
+from quorum.objects.simple_types import Hooks, number
+from quorum.objects.unions import NATIVE_TYPES, needs_hooks, union_hooks
+
+T = TypeVar("T")
+
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+
+_TIMESTAMP_YEARS: Final = range(1700, 2240)
+"""The years in which a float has room for the microseconds of a timestamp."""
+
+_RUN_ITEMS: Final = 10_000
+"""Elements of a set that are sorted at once, which takes about as long as one turn of a thread."""
+
+
+def cattrs_hooks(kind: Any, advice: str) -> Hooks:
+    """Return the hooks for a type; raise TypeError, with the advice, if it has none."""
+    try:
+        _check_parts(kind, set())
+        return _hooks(kind)
+    except StructureHandlerNotFoundError as error:
+        name = getattr(error.type_, "__name__", error.type_)
+        raise TypeError(f"{name} is not a supported type; {advice}") from None
+
+
+def add_custom_type(kind: type) -> None:
+    """Register the hooks of a class in `CUSTOM_TYPES`."""
+    stored_as, unstructure, structure = CUSTOM_TYPES[kind]
+    field_names.cache_clear()
+    _CONVERTER.register_unstructure_hook(
+        kind, lambda value: _CONVERTER.unstructure(unstructure(value), stored_as)
+    )
+    _CONVERTER.register_structure_hook(
+        kind, lambda plain, _: structure(_CONVERTER.structure(plain, stored_as))
+    )
+
+
+def _hooks(kind: Any) -> Hooks:
+    read = _CONVERTER.get_structure_hook(kind)
+    return Hooks(_CONVERTER.get_unstructure_hook(kind), lambda plain: read(plain, kind))
+
+
+def _check_parts(kind: Any, seen: set[Any]) -> None:
+    """Look up the hooks that models and unions would look up only at their first use."""
+    origin, parts = get_origin(kind) or kind, list(get_args(kind))
+    if origin in (Annotated, Literal):
+        parts = parts[:1] if origin is Annotated else []
+    elif isinstance(origin, type) and field_names(origin) and origin not in seen:
+        seen.add(origin)
+        parts += field_hints(origin).values()
+    for part in parts:
+        _check_parts(part, seen)
+        if is_model(kind) or (needs_hooks(kind) and part is not NoneType):
+            _hooks(part)
+
+
+class _Converter(Cbor2Converter):
+    """A converter that includes `field(init=False)` fields, because they are state too."""
+
+    def gen_unstructure_attrs_fromdict(self, cl: type[T]) -> Callable[[T], dict[str, Any]]:
+        return make_dict_unstructure_fn(cl, self, _cattrs_include_init_false=True)
+
+    def gen_structure_attrs_fromdict(self, cl: type[T]) -> Callable[[Mapping[str, Any], Any], T]:
+        return make_dict_structure_fn(
+            cl,
+            self,
+            _cattrs_forbid_extra_keys=True,
+            _cattrs_detailed_validation=False,
+            _cattrs_include_init_false=True,
+        )
+
+
+def _sorted(items: Iterable[Any]) -> list[Any]:
+    """Sort a large set in runs, because no other thread runs during one call of `sorted`."""
+    rest = iter(items)
+    runs = [sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps)]
+    while len(runs[-1]) == _RUN_ITEMS:
+        runs.append(sorted(islice(rest, _RUN_ITEMS), key=cbor2.dumps))
+    return runs[0] if len(runs) == 1 else list(merge(*runs, key=cbor2.dumps))
+
+
+def _has_unhashable_keys(kind: Any) -> bool:
+    """Return whether this is a dict whose keys are converted to dicts or lists, or contain some."""
+
+    def is_unhashable(key: Any) -> bool:
+        origin = get_origin(key) or key
+        is_record = isinstance(origin, type) and field_names(origin) is not None
+        return is_record or origin is frozenset or any(map(is_unhashable, get_args(key)))
+
+    return get_origin(kind) is dict and any(map(is_unhashable, get_args(kind)[:1]))
+
+
+def _plain_dict(kind: Any) -> Callable[[Mapping[Any, Any]], dict[Any, Any]]:
+    (key, item), plain = get_args(kind), _CONVERTER.unstructure
+    return lambda value: {as_key(plain(k, key)): plain(v, item) for k, v in value.items()}
+
+
+def _plain_datetime(moment: datetime) -> float | str:
+    """Return a timestamp for UTC. Any other time is text, with its offset and its zone's name."""
+    if moment.utcoffset() == timedelta(0) and moment.year in _TIMESTAMP_YEARS:
+        return moment.timestamp()
+    return f"{moment.isoformat()} {moment.tzname() or ''}"
+
+
+def _typed_datetime(plain: float | str, _kind: Any) -> datetime:
+    if not isinstance(plain, str):
+        return _EPOCH + timedelta(seconds=plain)  # on Windows `fromtimestamp` fails before 1970
+    text, _, name = plain.partition(" ")
+    moment = datetime.fromisoformat(text)
+    offset = moment.utcoffset()
+    return moment.replace(tzinfo=timezone(offset, name)) if offset else moment
+
+
+def _is_variable(kind: Any) -> bool:
+    return isinstance(kind, TypeVar)
+
+
+def _plain_decimal(value: Any) -> Any:
+    """Write as text the values that CBOR's decimal fractions lack: -0, infinity and NaN."""
+    is_special = isinstance(value, Decimal) and not (
+        value.is_finite() and (value or not value.is_signed())
+    )
+    return (Context(capitals=1).to_sci_string(value),) if is_special else value
+
+
+def _typed_decimal(plain: Any) -> Decimal:
+    if isinstance(plain, Decimal):
+        return plain
+    return Decimal(*plain) if isinstance(plain, list | tuple) else Decimal(str(plain))
+
+
+def _native(kind: Any) -> Hooks:
+    return Hooks(lambda value: value, lambda plain: plain if type(plain) is kind else kind(plain))
+
+
+# They are written as tuples, so that a union can tell them from numbers and text.
+_STANDARD_TYPES: Final[dict[type, Hooks]] = {
+    Decimal: Hooks(_plain_decimal, _typed_decimal),
+    timedelta: Hooks(
+        lambda value: (value.days, value.seconds, value.microseconds),
+        lambda plain: timedelta(*plain),
+    ),
+    time: Hooks(
+        lambda value: (value.isoformat(), value.fold),
+        lambda plain: time.fromisoformat(plain[0]).replace(fold=plain[1]),
+    ),
+    **{kind: _native(kind) for kind in NATIVE_TYPES},
+}
+
+
+def _register(
+    converter: Cbor2Converter, applies: Callable[[Any], bool], make: Callable[[Any], Hooks]
+) -> None:
+    def make_structure(kind: Any) -> Callable[[Any, Any], Any]:
+        typed = make(kind).typed
+        return lambda plain, _: typed(plain)
+
+    converter.register_unstructure_hook_factory(applies, lambda kind: make(kind).plain)
+    converter.register_structure_hook_factory(applies, make_structure)
+
+
+def _converter() -> Cbor2Converter:
+    converter = _Converter(
+        detailed_validation=False, unstruct_collection_overrides={AbstractSet: _sorted}
+    )
+    configure_converter(converter)
+    converter.register_structure_hook_func(_is_variable, lambda value, _: value)
+    converter.register_unstructure_hook_func(_is_variable, converter.unstructure)
+    converter.register_unstructure_hook_factory(_has_unhashable_keys, _plain_dict)
+    converter.register_unstructure_hook(datetime, _plain_datetime)
+    converter.register_structure_hook(datetime, _typed_datetime)
+    converter.register_structure_hook(int, number)
+    converter.register_structure_hook(float, number)
+    _register(converter, _STANDARD_TYPES.__contains__, _STANDARD_TYPES.__getitem__)
+    _register(converter, is_field_type, lambda kind: field_type_hooks(kind, _hooks))
+    _register(converter, is_model, lambda kind: model_hooks(kind, _hooks))
+    _register(converter, needs_hooks, lambda kind: union_hooks(kind, _hooks))
+    return converter
+
+
+_CONVERTER: Final = _converter()

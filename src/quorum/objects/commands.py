@@ -1,0 +1,391 @@
+"""The `@command` decorator, and the serialization and versioning of method calls.
+
+A command in the log is its name and its arguments by name, in CBOR, converted by cattrs as their
+annotations say. Arguments are encoded and decoded once before they are proposed, and the caller
+gets an error if that changes them. Results are serialized in the same way.
+
+Logs outlive releases, so names must be stable. A new command or argument has a version, and is
+refused until the cluster has switched to it (`Server.upgrade`). So no server receives a command
+that it does not support. New fields need no version; see `quorum.objects.schema_in_force`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
+from functools import cached_property
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    ParamSpec,
+    TypeAlias,
+    TypeVar,
+    get_type_hints,
+    overload,
+)
+
+import attrs
+import cbor2
+
+from quorum.core.messages import Index
+from quorum.errors import AppliedWithoutResult, ConfigError
+from quorum.machine.local_errors import raise_if_local
+from quorum.machine.state_machine import WithoutResult
+from quorum.objects.conversion import TYPES_ADVICE, Form
+from quorum.objects.object_graph import SCALARS, difference, is_deeper
+from quorum.objects.schema import Schema
+from quorum.objects.shared_objects import share, shared_places
+from quorum.objects.simple_types import filled
+from quorum.objects.translation import Translator
+
+P = ParamSpec("P")
+F = TypeVar("F", bound=Callable[..., Any])
+
+Path: TypeAlias = tuple[str, ...]
+"""The fields that lead from the state to a part of it; none for the state itself."""
+
+_NAMED: Final = {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
+
+ARGUMENT_DEPTH_MAX: Final = 100
+"""Levels of nesting in an argument: few enough that a state which stores it has a snapshot."""
+
+_SHARED: Final = ""
+"""The key, among the arguments of a call, for the places of objects that it has several times."""
+
+_MARK: Final = "__quorum_command__"
+
+
+@attrs.frozen
+class Moment:
+    """The log position and time of a command.
+
+    It is the same on every replica. A parameter of this type is injected when the command is
+    applied:
+
+        def acquire(self, owner: str, at: Moment = NOW) -> int: ...
+
+    The default satisfies type checkers, and tests that call the method themselves.
+    """
+
+    index: Index = 0
+    """The log index of the command, which is unique and increasing."""
+    time: float = 0.0
+    """Cluster time in seconds, starting near 0; not a date. It is monotonic, and pauses while
+    there is no leader."""
+    version: int = 1
+    """The state machine version that the cluster uses."""
+
+
+NOW: Final = Moment()
+"""The default value for `Moment` parameters."""
+
+
+class NotUpgraded(ValueError):
+    """A call needs a higher version than the cluster uses, as far as this server knows."""
+
+
+class Command:
+    """The metadata and serializers of a method that is marked with `@command`."""
+
+    def __init__(
+        self, method: Callable[..., Any], name: str, since: int, added: Mapping[str, int], last: int
+    ) -> None:
+        self.method, self.name, self.since, self.added = method, name, since, added
+        self.version = max(since, last, *added.values())
+        """The lowest state machine version that fully supports this command."""
+        self._held: Mapping[Any, Any] = {}
+
+    def of(self, held: Mapping[Any, Any]) -> Command:
+        """Return this command with the type variables of its generic class bound."""
+        command = Command(self.method, self.name, self.since, self.added, self.version)
+        command._held = held
+        return command
+
+    def __str__(self) -> str:
+        return self.method.__qualname__
+
+    @cached_property
+    def _hints(self) -> dict[str, Any]:
+        try:
+            hints = get_type_hints(self.method)
+        except NameError as error:
+            raise ConfigError(
+                f"{self}: the types of its arguments must be available at run time, {error}: "
+                "import them outside `if TYPE_CHECKING`, and define them at the top of their "
+                "module"
+            ) from None
+        return {name: filled(kind, self._held) for name, kind in hints.items()}
+
+    @cached_property
+    def moment(self) -> str | None:
+        """The name of the `Moment` parameter, if there is one."""
+        return next((name for name, kind in self._hints.items() if kind is Moment), None)
+
+    @cached_property
+    def _signature(self) -> inspect.Signature:
+        """The signature without `self` and the `Moment` parameter."""
+        _, *parameters = inspect.signature(self.method).parameters.values()
+        return inspect.Signature([each for each in parameters if each.name != self.moment])
+
+    @cached_property
+    def _forms(self) -> dict[str, Form]:
+        return {name: self._form(name) for name in self._signature.parameters}
+
+    @cached_property
+    def _required(self) -> set[str]:
+        parameters = self._signature.parameters.values()
+        return {each.name for each in parameters if each.default is each.empty}
+
+    @cached_property
+    def _positional(self) -> int:
+        """The number of arguments that can be passed by position."""
+        parameters = self._signature.parameters.values()
+        return sum(each.kind is each.POSITIONAL_OR_KEYWORD for each in parameters)
+
+    @cached_property
+    def _result(self) -> Form:
+        return self._form("return")
+
+    @property
+    def parameters(self) -> set[str]:
+        """The names of the arguments that a caller may give."""
+        return set(self._forms)
+
+    @cached_property
+    def arguments_schema(self) -> Schema:
+        """The schema of the arguments, as a record."""
+        return Schema.of_arguments(self._signature, self._hints)
+
+    @cached_property
+    def result_schema(self) -> Schema:
+        """The schema of the result."""
+        return Schema.of_type(self._hints.get("return", Any))
+
+    @cached_property
+    def _encoded_schema(self) -> bytes:
+        return cbor2.dumps(self.arguments_schema.to_plain())
+
+    def _form(self, name: str) -> Form:
+        kind = self._hints.get(name, Any)
+        try:
+            return Form(kind)
+        except Exception as error:  # noqa: BLE001 - reported as a ConfigError
+            raise ConfigError(f"{self}: `{name}` cannot be serialized: {error}") from None
+
+    def check(self) -> None:
+        """Raise ConfigError if the type of an argument or of the result cannot be serialized."""
+        _ = self._forms, self._result
+
+    # The caller's side.
+
+    def encode(
+        self, path: Path, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> bytes:
+        """Encode a call with these arguments, for a cluster at this version."""
+        return cbor2.dumps([self.name_at(path), self.plain_arguments(version, args, kwargs)])
+
+    def encode_request(self, path: Path, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
+        """Encode a client's call, with the schema that a server of an older release needs."""
+        plain = self.plain_arguments(self.version, args, kwargs)
+        return cbor2.dumps([self.name_at(path), plain, self._encoded_schema])
+
+    def name_at(self, path: Path) -> str:
+        """Return the name in the log, if this is a command of the part at this path."""
+        return ".".join((*path, self.name))
+
+    def plain_arguments(
+        self, version: int, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Check and convert the arguments of a call, for a cluster at this version."""
+        if version < self.since:
+            raise NotUpgraded(_too_new(str(self), self.since, version))
+        arguments = self._bind(args, kwargs)
+        for name, since in self.added.items():
+            default = self._signature.parameters[name].default
+            if version < since and arguments.pop(name) != default:
+                raise NotUpgraded(_too_new(f"`{name}` of {self}", since, version))
+        return self._pack(arguments)
+
+    def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Return all arguments by name, with their defaults."""
+        if not kwargs and len(args) == self._positional == len(self._forms):  # `bind` is slow
+            return dict(zip(self._forms, args, strict=True))
+        try:
+            given = self._signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"{self}: {error}; nothing was written") from None
+        given.apply_defaults()
+        return given.arguments
+
+    def _pack(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        forms, shared = self._forms, self._shared_places(arguments)
+        for name, value in arguments.items():
+            try:
+                arrives = forms[name].arrives(value)
+            except Exception as error:
+                raise TypeError(
+                    f"{self}: `{name}` cannot be serialized, {error!r:.200}; nothing was written: "
+                    f"{TYPES_ADVICE}"
+                ) from error
+            if found := difference(value, arrives, ARGUMENT_DEPTH_MAX):
+                raise TypeError(
+                    f"{self}: `{name}{found[0]:.80}` {found[1]}; nothing was written: give what "
+                    f"its annotation says, time zones as fixed offsets, and at most "
+                    f"{ARGUMENT_DEPTH_MAX} levels of nesting"
+                )
+        plain = {name: forms[name].plain(value) for name, value in arguments.items()}
+        if shared:
+            plain[_SHARED] = shared
+        return plain
+
+    def _shared_places(self, arguments: dict[str, Any]) -> Sequence[object]:
+        if SCALARS.issuperset(map(type, arguments.values())):
+            return ()
+        try:
+            return shared_places(arguments)
+        except ValueError as error:
+            raise TypeError(f"{self}: in its arguments {error}; nothing was written") from None
+
+    def decode_result(self, data: bytes) -> Any:
+        """Decode the result; raise `AppliedWithoutResult` if it does not match the annotation."""
+        try:
+            return self._typed_result(cbor2.loads(data))
+        except Exception as error:
+            raise AppliedWithoutResult(
+                f"{self} was applied, but its result does not match its return annotation, "
+                f"{error!r:.200}: correct the annotation, or the method"
+            ) from error
+
+    def _typed_result(self, plain: Any) -> Any:
+        try:
+            return self._result.typed(plain)
+        except Exception:  # noqa: BLE001 - a newer release may have added fields
+            return self._result.typed(Translator(None, self.result_schema).translate(plain))
+
+    # The state machine's side.
+
+    def client_arguments(self, plain: Mapping[str, Any], schema: bytes | None) -> dict[str, Any]:
+        """Decode the arguments that `encode_request` has encoded, in any release."""
+        if schema is not None and schema != self._encoded_schema:
+            theirs = Schema.from_plain(cbor2.loads(schema))
+            plain = Translator(theirs, self.arguments_schema).translate(plain)
+        return self.arguments(plain)
+
+    def arguments(self, plain: Mapping[str, Any]) -> dict[str, Any]:
+        """Decode the arguments of a logged command; missing ones keep their defaults."""
+        if not plain.keys() >= self._required:
+            raise TypeError(f"it needs {sorted(self._required)}")
+        forms = self._forms
+        typed = {name: forms[name].typed(each) for name, each in plain.items() if name != _SHARED}
+        for name in self.added.keys() - typed.keys() if self.added else ():
+            typed[name] = deepcopy(self._signature.parameters[name].default)  # it may be stored
+        if _SHARED in plain:
+            share(typed, plain[_SHARED])
+        return typed
+
+    def encode_result(self, result: Any) -> bytes | WithoutResult:
+        """Encode the result, or return `WithoutResult` if it cannot be serialized."""
+        try:
+            return cbor2.dumps(self._result.plain(result))
+        except Exception as error:  # noqa: BLE001 - the text must be the same on every replica
+            if not (isinstance(error, RecursionError) and is_deeper(result, ARGUMENT_DEPTH_MAX)):
+                raise_if_local(error)
+            kind = type(result).__name__
+            text = f"{self} was applied, but its result, of type {kind}, cannot be serialized"
+            return WithoutResult(text)
+
+
+def _too_new(what: str, since: int, version: int) -> str:
+    return (
+        f"{what} was added in version {since}, the cluster uses version {version}; nothing was "
+        f"written: once all servers run this release, call `await server.upgrade({since})`"
+    )
+
+
+@overload
+def command(method: F, /) -> F: ...
+@overload
+def command(
+    *,
+    name: str | None = None,
+    since: int = 1,
+    added: Mapping[str, int] | None = None,
+    changed: int = 1,
+) -> Callable[[F], F]: ...
+def command(
+    method: F | None = None,
+    /,
+    *,
+    name: str | None = None,
+    since: int = 1,
+    added: Mapping[str, int] | None = None,
+    changed: int = 1,
+) -> F | Callable[[F], F]:
+    """Mark a method as a command. The method is not wrapped, so tests can call it directly.
+
+    Args:
+        method: the method, if the decorator is used without arguments.
+        name: the command's name in the log. After renaming a method, give its old name.
+        since: the version that added the command. It is refused until the cluster uses that
+            version.
+        added: the version that added each later argument. Until the cluster uses that version, only
+            the argument's default is accepted. Older entries use the default too, so never change
+            it.
+        changed: the newest version that changed the method's behaviour, or that added a field or an
+            enum member to its types. For a new behaviour the method must check `Moment.version`.
+
+    Raises:
+        TypeError: it is async or a generator, or its arguments cannot be passed by name.
+
+    """
+
+    def mark(method: F) -> F:
+        if inspect.iscoroutinefunction(method) or inspect.isgeneratorfunction(method):
+            raise TypeError(
+                f"{method.__qualname__} cannot be a command: commands must be synchronous. Do the "
+                "slow work first, then pass its result to a command"
+            )
+        parameters = inspect.signature(method).parameters
+        if not {each.kind for each in parameters.values()} <= _NAMED:
+            raise TypeError(
+                f"{method.__qualname__} cannot be a command: arguments are passed by name, so "
+                "*args, **kwargs and positional-only parameters are not supported: take a list, "
+                "or a dict"
+            )
+        for argument in added or {}:
+            if (
+                argument not in parameters
+                or parameters[argument].default is inspect.Parameter.empty
+            ):
+                raise TypeError(
+                    f"{method.__qualname__} needs an argument `{argument}` with a default: "
+                    "commands that were logged before the argument was added use that default"
+                )
+        marked = Command(method, name or method.__name__, since, added or {}, changed)
+        method.__dict__[_MARK] = marked
+        return method
+
+    return mark if method is None else mark(method)
+
+
+def marked(method: object) -> Command | None:
+    """Return the `Command` of a method, or None if it is not marked."""
+    known = getattr(method, _MARK, None)
+    return known if isinstance(known, Command) else None
+
+
+def command_of(method: Callable[..., Any]) -> Command:
+    """Return the `Command` of a method; raise TypeError if it is not marked."""
+    known = marked(method)
+    if known is None:
+        name = getattr(method, "__qualname__", repr(method))
+        raise TypeError(f"{name} is not a command, nothing was written: mark it with `@command`")
+    return known
+
+
+def encode(method: Callable[Concatenate[Any, P], Any], *args: P.args, **kwargs: P.kwargs) -> bytes:
+    """Encode a call for `Replicated`, as a payload for `Server.propose` or the simulator."""
+    known = command_of(method)
+    return known.encode((), known.version, args, kwargs)

@@ -1,0 +1,104 @@
+"""Carries the exception of a command or a query to its caller, who catches it by its own class.
+
+The *details* of a failure are the names of the exception's classes, its arguments and its
+attributes. The caller raises an exception that belongs both to that class and to `CommandFailed`.
+The class must already be defined in the caller's process: nothing is imported, and its `__init__`
+is not called.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import cache
+from types import new_class
+from typing import Any, Final
+
+import cbor2
+
+from quorum.errors import CommandFailed, QuorumError
+from quorum.machine.local_errors import describe, raise_if_local
+from quorum.machine.state_machine import Failed
+from quorum.objects.object_graph import difference, field_names, has_more_values, is_deeper
+
+VALUES_MAX: Final = 256
+"""The values in one argument or attribute; 1 KiB of text counts as one. Larger ones stay behind."""
+
+_DEPTH_MAX: Final = 8
+
+_MISLEADING: Final = (QuorumError, StopIteration, StopAsyncIteration, BaseExceptionGroup)
+"""These would mean something else to the caller than that its command has failed."""
+
+
+def failure_of(error: Exception) -> Failed:
+    """Return the result of a method that has raised this exception; raise it if it is local."""
+    return Failed(describe(error), details_of(error))
+
+
+def details_of(error: Exception) -> bytes:
+    """Encode an exception for `as_own_type`."""
+    classes = [(kind.__module__, kind.__qualname__) for kind in type(error).__mro__]
+    own: Any = type(error)
+    names = (*vars(error), *(field_names(own) or ()))
+    attributes = {name: getattr(error, name, None) for name in names if not name.startswith("__")}
+    args = error.args if all(map(_arrives, error.args)) else ()
+    kept = {name: value for name, value in attributes.items() if _arrives(value)}
+    return cbor2.dumps([classes, args, kept])
+
+
+def as_own_type(failed: CommandFailed) -> CommandFailed:
+    """Return the error as an instance of the method's exception, or of its nearest known base."""
+    if not failed.details:
+        return failed
+    classes, args, attributes = cbor2.loads(failed.details)
+    for kind in reversed(_find(classes)):
+        with suppress(TypeError, AttributeError):  # not every class can have subclasses
+            combined = _combined(kind)
+            error: CommandFailed = combined.__new__(combined)
+            for name, value in {**attributes, "args": tuple(args), "_reason": str(failed)}.items():
+                object.__setattr__(error, name, value)
+            return error
+    return failed
+
+
+def _arrives(value: Any) -> bool:
+    """Return whether a value arrives unchanged, and is encoded alike on all servers."""
+    try:
+        if has_more_values(value, VALUES_MAX) or is_deeper(value, _DEPTH_MAX):
+            return False
+        copy = cbor2.loads(cbor2.dumps(value, encoders={set: _refuse, frozenset: _refuse}))
+        return difference(value, copy, _DEPTH_MAX) is None
+    except Exception as error:  # noqa: BLE001 - the value stays behind
+        raise_if_local(error)
+        return False
+
+
+def _refuse(*_: object) -> None:
+    raise TypeError("the order of a set differs between servers")
+
+
+def _find(classes: Sequence[Sequence[str]]) -> list[Any]:
+    """Return those of the named exception classes that this process has, base classes first."""
+    found: list[type[Exception]] = [Exception]
+    for module, name in reversed(classes):
+        found += [
+            kind
+            for base in found
+            for kind in base.__subclasses__()
+            if kind.__qualname__ == name
+            and (kind.__module__ == module or "__main__" in (kind.__module__, module))
+            and not issubclass(kind, _MISLEADING)
+        ]
+    return found[1:]
+
+
+@cache
+def _combined(kind: type[Exception]) -> Any:
+    """Return the subclass of an exception class and of `CommandFailed`."""
+    namespace = {
+        "__module__": kind.__module__,
+        "__str__": lambda self: self._reason,
+        "__repr__": lambda self: f"CommandFailed({self._reason!r})",
+        "__reduce__": lambda self: (CommandFailed, (self._reason,)),
+    }
+    return new_class(kind.__name__, (kind, CommandFailed), {}, lambda body: body.update(namespace))

@@ -1,0 +1,183 @@
+"""Walks the values of a replicated object, to measure them and to compare them with a copy."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Mapping
+from functools import cache, cached_property
+from itertools import chain
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, Final
+
+import attrs
+
+from quorum.objects.custom_types import CUSTOM_TYPES
+from quorum.objects.pydantic_models import is_model, model_types
+from quorumkit.lazy import loaded_class
+
+if TYPE_CHECKING:
+    from datetime import datetime, time, timedelta, tzinfo
+
+SCALARS: Final = frozenset({int, str, bytes, bool, float, type(None)})
+"""Classes whose values have no parts and never change."""
+
+_SEQUENCES: Final = (list, tuple, deque)
+_DATA: Final = (*_SEQUENCES, dict, set, frozenset, bytearray)
+
+_LOST: Final = object()
+"""Stands for an attribute that a copy lacks."""
+
+_BYTES_PER_VALUE: Final = 1024
+"""This many bytes of a string take about as long to serialize as one small value."""
+
+
+@cache
+def field_names(kind: Any) -> tuple[str, ...] | None:
+    """Return the field names of an attrs class, a dataclass or a model; else None."""
+    if kind in CUSTOM_TYPES:
+        return None
+    if is_model(kind):
+        return tuple(model_types(kind))
+    if attrs.has(kind):
+        return tuple(field.name for field in attrs.fields(kind))
+    if dataclasses.is_dataclass(kind):
+        return tuple(field.name for field in dataclasses.fields(kind))
+    return None
+
+
+def has_more_values(root: object, limit: int) -> bool:
+    """Return whether an object consists of more than `limit` values, in time O(`limit`)."""
+    waiting: list[Any] = [root]
+    while waiting and limit >= 0:
+        value = waiting.pop()
+        if isinstance(value, str | bytes | bytearray):
+            limit -= len(value) // _BYTES_PER_VALUE
+        parts = _parts(value)
+        limit -= len(parts)
+        if limit >= 0:
+            waiting.extend(parts)
+    return limit < 0
+
+
+def is_deeper(root: object, depth_max: int) -> bool:
+    """Return whether an object has more levels than this, or contains itself."""
+    level = [root]
+    for _ in range(depth_max):
+        level = list({id(part): part for value in level for part in _parts(value)}.values())
+    return bool(level)
+
+
+def records_in(root: object) -> list[Any]:
+    """Return the root, and once each object with fields that is stored anywhere in it."""
+    found, waiting = {id(root): root}, deque(_parts(root))
+    while waiting:
+        value = waiting.popleft()
+        if id(value) not in found:
+            if field_names(value.__class__) is not None:
+                found[id(value)] = value
+            waiting += _parts(value)
+    return list(found.values())
+
+
+def _parts(value: Any) -> Collection[Any]:
+    if names := field_names(value.__class__):
+        return [getattr(value, name, None) for name in names]
+    if value.__class__ in CUSTOM_TYPES:
+        return [CUSTOM_TYPES[value.__class__].unstructure(value)]
+    if isinstance(value, Mapping):
+        return value.items()
+    return value if isinstance(value, (*_SEQUENCES, set, frozenset)) else ()
+
+
+def difference(value: Any, copy: Any, depth_max: int) -> tuple[str, str] | None:
+    """Return the path of the first difference, like `.jobs[3]`, and a description; else None.
+
+    Nesting deeper than `depth_max` counts as a difference. So do equal values that behave
+    differently, like a `defaultdict` and a `dict`, or one moment in two time zones.
+    """
+    kind = value.__class__
+    if kind in SCALARS and kind is copy.__class__ and value == copy:
+        return None
+    if depth_max == 0:
+        return "", "is nested too deeply"
+    if copy is _LOST:
+        return "", "would be lost: declare it as a field of its class"
+    if kind is not copy.__class__ and not _stands_for(value, copy):
+        return "", f"{_changed(value, copy)} ({type(copy).__name__}, not {kind.__name__})"
+    parts = _pairs(value, copy)
+    if not _behave_alike(value, copy) or (parts is None and not _equal(value, copy)):
+        return "", _changed(value, copy)
+    for key, one, other in parts or ():
+        if found := difference(one, other, depth_max - 1):
+            step = f".{key}" if field_names(kind) else f"[{key!r:.40}]"
+            return step + found[0], found[1]
+    return None
+
+
+def _changed(value: object, copy: object) -> str:
+    return f"would arrive as {copy!r:.100} instead of {value!r:.100}"
+
+
+def _stands_for(value: object, copy: object) -> bool:
+    """Return whether a scalar of a subclass asks to be copied as a plain one, as a token does."""
+    kind = type(copy)
+    return kind in SCALARS and isinstance(value, kind) and value.__reduce_ex__(4)[0] is kind
+
+
+def _pairs(value: Any, copy: Any) -> Iterable[tuple[Any, Any, Any]] | None:
+    """Return each key with its part of both values; None unless they have the same structure."""
+    if (names := field_names(value.__class__)) is not None:
+        if hasattr(value, "__dict__") and vars(value).keys() - names:
+            names += _other_attributes(value, names)
+        if getattr(value, "__pydantic_private__", None):
+            names += ("__pydantic_private__",)
+        return [(name, getattr(value, name), getattr(copy, name, _LOST)) for name in names]
+    if custom := CUSTOM_TYPES.get(value.__class__):
+        has_equality = value.__class__.__eq__ is not object.__eq__
+        content = custom.unstructure if has_equality else methodcaller("__getstate__")
+        return [(..., content(value), content(copy))]
+    if isinstance(value, dict) and len(value) == len(copy):
+        keys = zip(value, value, copy, strict=True)
+        return chain(keys, zip(value, value.values(), copy.values(), strict=True))
+    if isinstance(value, _SEQUENCES) and len(value) == len(copy):
+        return zip(range(len(value)), value, copy, strict=True)
+    if isinstance(value, set | frozenset) and value == copy:
+        copies = {item: item for item in copy}
+        return ((item, item, copies[item]) for item in value)
+    return None
+
+
+def _other_attributes(value: object, fields: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the attributes that hold data but are no fields. Only `__init__` can restore them."""
+    return tuple(
+        name
+        for name, part in vars(value).items()
+        if name not in fields
+        and (type(part) in SCALARS or isinstance(part, _DATA) or field_names(part.__class__))
+        and not isinstance(getattr(type(value), name, None), cached_property)
+    )
+
+
+def _equal(value: Any, copy: Any) -> bool:
+    if isinstance(value, loaded_class("decimal", "Decimal")):
+        return bool(value.as_tuple() == copy.as_tuple())
+    if isinstance(value, (loaded_class("datetime", "datetime"), loaded_class("datetime", "time"))):
+        return bool(value == copy and value.fold == copy.fold and _zone(value) == _zone(copy))
+    return bool(value == copy) or (isinstance(value, float) and repr(value) == repr(copy))  # NaN
+
+
+def _behave_alike(value: Any, copy: Any) -> bool:
+    if isinstance(value, deque):
+        return bool(value.maxlen == copy.maxlen)
+    if isinstance(value, defaultdict):
+        return value.default_factory is copy.default_factory
+    if value.__class__ in CUSTOM_TYPES and value.__class__.__eq__ is not object.__eq__:
+        return (value == copy) is not False  # arrays compare item by item
+    return True
+
+
+def _zone(moment: datetime | time) -> tzinfo | timedelta | None:
+    """Return the offset of a time zone that has only one, or else the zone."""
+    offset = moment.tzinfo.utcoffset(None) if moment.tzinfo else None
+    return moment.tzinfo if offset is None else offset

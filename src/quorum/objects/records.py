@@ -1,0 +1,68 @@
+"""The types and defaults of the fields of attrs classes, dataclasses, TypedDicts and models."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, get_type_hints, is_typeddict
+
+import attrs
+import cbor2
+
+from quorum.objects.pydantic_models import is_model, model_defaults, model_types
+
+
+def field_hints(kind: Any) -> dict[str, Any]:
+    """Return the types of a class's fields, which `attrs.field(type=...)` may have given."""
+    if is_model(kind):
+        return model_types(kind)
+    given = {each.name: each.type or Any for each in attrs.fields(kind)} if attrs.has(kind) else {}
+    with suppress(NameError):  # then attrs has resolved them, or they are not needed
+        given |= get_type_hints(kind)
+    return given
+
+
+def field_defaults(kind: Any) -> dict[str, Callable[[], Any] | None]:
+    """Return the fields of a record, each with a function that makes its default, or None."""
+    if is_model(kind):
+        return model_defaults(kind)
+    if is_typeddict(kind):
+        required = kind.__required_keys__
+        return {name: None if name in required else _no_default for name in get_type_hints(kind)}
+    if attrs.has(kind):
+        return {each.name: _attrs_default(each) for each in attrs.fields(kind)}
+    return {each.name: _dataclass_default(each) for each in dataclasses.fields(kind)}
+
+
+def _attrs_default(field: Any) -> Callable[[], Any] | None:
+    default: Any = field.default
+    if default is attrs.NOTHING:
+        return None if field.init else _no_default
+    make = default.factory if type(default) is attrs.Factory else constant(default)
+    return make if field.converter is None else lambda: field.converter(make())
+
+
+def _dataclass_default(field: Any) -> Callable[[], Any] | None:
+    if field.default is not dataclasses.MISSING:
+        return constant(field.default)
+    if field.default_factory is dataclasses.MISSING:
+        return None if field.init else _no_default
+    factory: Callable[[], Any] = field.default_factory
+    return factory
+
+
+def as_key(plain: Any) -> Any:
+    """Return a converted value as CBOR decodes it in the key of a map, where it is hashable."""
+    if isinstance(plain, dict | list | tuple):
+        return cbor2.loads(cbor2.dumps(plain), immutable=True)
+    return plain
+
+
+def constant(value: Any) -> Callable[[], Any]:
+    """Return a function that returns this value."""
+    return lambda: value
+
+
+def _no_default() -> Any:
+    raise LookupError("the field may be missing, but has no fixed default")

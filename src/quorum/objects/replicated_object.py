@@ -1,0 +1,382 @@
+"""Turns an ordinary class with `@command` methods into a state machine.
+
+    @define
+    class Counter:
+        total: int = 0
+
+        @command
+        def add(self, number: int) -> int:
+            self.total += number
+            return self.total
+
+`Replicated(Counter())` is a `StateMachine` like any other, and `encode(Counter.add, 5)` a command
+for it; `quorum.open_replica` uses both. The methods must be deterministic: they may use their
+arguments and the state, but no clock, randomness or file. A method that needs the time or a unique
+number takes a `Moment`.
+
+**The snapshot** is the fields of the class (attrs or dataclass), by name. A field whose value has
+commands of its own is a part of the machine: in the log they are called `field.command`.
+
+**Releases.** Until an upgrade, everything is written in the schema that the cluster has recorded
+(see `quorum.objects.schema_in_force`). An upgrade calls the methods marked with `@migration`.
+
+**An unknown command, argument or field** stops the server, because skipping it would make this
+replica diverge.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from math import inf
+from operator import attrgetter
+from typing import Any, Generic, TypeVar, get_args, get_origin
+
+import cbor2
+
+from quorum.core.messages import Entries, Index
+from quorum.errors import ConfigError, MachineTooOld
+from quorum.machine.local_errors import raise_if_local
+from quorum.machine.sessions import Sessions
+from quorum.machine.state_machine import Failed, WithoutResult, is_in_thread
+from quorum.objects.commands import (
+    ARGUMENT_DEPTH_MAX,
+    Command,
+    Moment,
+    NotUpgraded,
+    Path,
+    command_of,
+    marked,
+)
+from quorum.objects.failures import failure_of
+from quorum.objects.migrations import migrations_of
+from quorum.objects.object_graph import field_names, has_more_values, records_in
+from quorum.objects.object_snapshot import ObjectSnapshots, field_types
+from quorum.objects.schema_in_force import STATE, SchemaInForce, encode_schemas, result_key
+from quorum.objects.translation import Untranslatable
+
+S = TypeVar("S")
+R = TypeVar("R")
+
+INLINE_VALUES_MAX = 4000
+"""A state of more values is serialized outside the event loop, so that heartbeats continue."""
+
+_ENVELOPE_DEPTH = 8
+"""Levels that the encoding of a call may add to those of its arguments."""
+
+
+class Replicated(Generic[S]):
+    """A `StateMachine` that applies commands by calling the methods of an object."""
+
+    reads_concurrently = False
+    """See `InThread`."""
+
+    def __init__(self, state: S, *, call_bytes_max: float = inf) -> None:
+        """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
+
+        Raises:
+            ConfigError: it has no commands, or no fields, or a value in it cannot be serialized.
+
+        """
+        fields = self._fields_of(state)
+        if not _has_fields(fields):
+            raise ConfigError(
+                f"{state!r:.100} has no fields to make a snapshot of: give an object "
+                f"of an attrs class, a dataclass or a pydantic model"
+            )
+        self.state: S = state
+        """The object, for reading. Restoring a snapshot replaces it with a new object."""
+        self.state_type = _generic_class(state)
+        """The object's class with its type arguments, which a restored object does not know."""
+        self.in_force = 1
+        """The cluster's version at the last applied entry."""
+        self.schema: SchemaInForce | None = None
+        """The schema that the cluster has recorded; None before the version's first command."""
+        self.in_thread = is_in_thread(type(state))
+        """See `InThread`."""
+        self._call_bytes_max = call_bytes_max
+        self._commands = _commands(state, (), self.state_type)
+        if not self._commands:
+            raise ConfigError(
+                f"{type(state).__name__} has no commands: mark methods with `@command`"
+            )
+        schemas = {}
+        for name, (_, command) in self._commands.items():
+            command.check()
+            schemas[name] = command.arguments_schema
+            schemas[result_key(name)] = command.result_schema
+        self._snapshots = ObjectSnapshots(fields, _generic_class(fields), schemas)
+        self.schemas = self._snapshots.schemas
+        """The schemas of this release."""
+        self.migrations = list(_migrations(state, ()))
+        """The version, path and method of each migration, in the order in which they run."""
+
+    def encode_call(
+        self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> bytes:
+        """Encode a call that every server can apply, or raise `NotUpgraded`.
+
+        While `schema` is None, that is true only if this machine is up to date.
+        """
+        name, plain = command.name_at(path), command.plain_arguments(self.in_force, args, kwargs)
+        schema = self.schema  # the machine's thread may change it
+        if schema is None:
+            first = cbor2.dumps([name, plain, encode_schemas(self.schemas)])
+            return first if len(first) <= self._call_bytes_max else cbor2.dumps([name, plain])
+        if name not in schema:
+            raise self._not_upgraded(str(command), "since")
+        try:
+            return cbor2.dumps([name, schema.write(name, plain)])
+        except Untranslatable as error:
+            raise self._not_upgraded(f"{error} for {command}", "changed") from None
+
+    def encode_schema(self) -> bytes:
+        """Encode an entry that records this release's schema, and calls no command."""
+        return cbor2.dumps(["", {}, encode_schemas(self.schemas)])
+
+    def look(self, question: Callable[[S], R]) -> R:
+        """Call a function that reads the object."""
+        return question(self.state)
+
+    def find(self, path: Path, method: Callable[..., Any]) -> Command:
+        """Return the command for `method` of the object at this field path.
+
+        If the object's class overrides the method, return the override.
+
+        Raises:
+            TypeError: the object has no such command: no server could apply it.
+
+        """
+        wanted = command_of(method)
+        _, found = self._commands.get(".".join((*path, wanted.name)), (path, None))
+        kind = type(part_of(self.state, path))
+        if found is None or not (found.method is wanted.method or _inherits(kind, wanted)):
+            raise TypeError(
+                f"{wanted} is not a command of {kind.__name__}, nothing was written: if a field "
+                f"has it, ask that one, `replica.part(lambda it: it.field).do({wanted}, ...)`"
+            )
+        return found
+
+    def find_by_name(self, name: str) -> tuple[Path, Command]:
+        """Return the path and the command for a name in the log, or raise TypeError."""
+        if name not in self._commands:
+            kind = type(self.state).__name__
+            raise TypeError(f"{kind} has no command {name!r:.100}; nothing was written")
+        return self._commands[name]
+
+    @property
+    def command_names(self) -> set[str]:
+        """The names of all commands in the log."""
+        return set(self._commands)
+
+    @property
+    def paths(self) -> list[Path]:
+        """The paths of the object itself and of all its parts that have commands."""
+        return sorted({(), *(path for path, _ in self._commands.values())})
+
+    @property
+    def uses_moments(self) -> bool:
+        """True if a command takes a `Moment`, so that the state may depend on the time."""
+        return any(command.moment is not None for _, command in self._commands.values())
+
+    # The state machine.
+
+    @property
+    def version(self) -> int:
+        """See `Versioned`: the highest version that a command or a migration declares."""
+        versions = [command.version for _, command in self._commands.values()]
+        return max(versions + [version for version, _, _ in self.migrations])
+
+    def upgrade(self, version: int) -> None:
+        """See `Versioned`. The next command records the schema of the new version."""
+        if version != self.in_force:
+            self.in_force, self.schema = version, None
+
+    def migrate(self, version: int) -> None:
+        """See `Migrates`."""
+        for due, path, method in self.migrations:
+            if due == version:
+                method(part_of(self.state, path))
+
+    def after_recovery(self, index: Index, stamp: int) -> None:
+        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of all objects in it.
+
+        That may change a part which the release of the backup did not have. The new cluster then
+        records a schema of its own, as after a bootstrap.
+        """
+        for record in records_in(self.state):
+            if method := getattr(record, "_after_recovery", None):
+                method(Moment(index, stamp / 1000, self.in_force))
+        try:
+            self._snapshots.encode(self.state, self.schema, strict=True)
+        except Untranslatable:
+            self.schema = None
+
+    def apply(self, entries: Entries) -> Sequence[bytes | Failed | WithoutResult]:
+        """Call the methods; return their results as bytes."""
+        indexes = range(entries.first, entries.last + 1)
+        return list(map(self._apply, entries.payloads, indexes, entries.stamps))
+
+    def snapshot(self) -> bytes:
+        """Encode the object's fields by name, and verify that they can be read back unchanged."""
+        # A release without a higher version would wait for ever for the upgrade.
+        return self._snapshots.take(self.state, self.schema, strict=self.version > self.in_force)
+
+    def state_digest(self) -> bytes:
+        """See `Comparable`: the fields of the schema in force, which all releases write alike."""
+        return self._snapshots.encode_shared(self.state, self.schema)
+
+    @property
+    def digest_format(self) -> bytes:
+        """See `Comparable`: this release's own schema, if it cannot write the one in force."""
+        if self.schema is not None and not self.schema.has_unknown_fields:
+            return b""
+        return encode_schemas({STATE: self.schemas[STATE]})
+
+    def is_large(self) -> bool:
+        """See `LargeState`."""
+        return has_more_values(self.state, INLINE_VALUES_MAX)
+
+    def restore(self, snapshot: bytes) -> None:
+        """Replace the object with one that is decoded from a snapshot."""
+        self.restore_chunks(iter((snapshot,)))()
+
+    def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
+        """See `RestoresInChunks`."""
+        return partial(self._install, *self._snapshots.read(chunks))
+
+    # Helpers.
+
+    def _fields_of(self, state: S) -> object:
+        """Return the object whose fields are the state in memory."""
+        return state
+
+    def _install(self, state: S, schema: SchemaInForce | None) -> None:
+        self.state, self.schema = state, schema
+
+    def _not_upgraded(self, what: str, keyword: str) -> NotUpgraded:
+        version = max(self.version, self.in_force + 1)
+        declare = "" if version == self.version else f"write `@command({keyword}={version})`, and "
+        return NotUpgraded(
+            f"{what} is new in this release, and the cluster uses version {self.in_force}; nothing "
+            f"was written: {declare}once all servers run this release, call "
+            f"`await server.upgrade({version})`"
+        )
+
+    def _record_schema(self, data: bytes) -> SchemaInForce:
+        """Return the schema that a command carries. The first one of a version is recorded."""
+        schema = SchemaInForce(data, self.schemas)
+        self.schema = self.schema or schema
+        return schema
+
+    def _encode_result(self, name: str, command: Command, result: Any) -> bytes | WithoutResult:
+        """Encode a result in the schema in force if possible, since sessions store it."""
+        data = command.encode_result(result)
+        if self.schema is not None and not self.schema.is_own and isinstance(data, bytes):
+            with suppress(Untranslatable):
+                return cbor2.dumps(self.schema.write(result_key(name), cbor2.loads(data)))
+        return data
+
+    def _apply(self, payload: bytes, index: Index, stamp: int) -> bytes | Failed | WithoutResult:
+        try:
+            name, plain, *carried = cbor2.loads(
+                payload, max_depth=ARGUMENT_DEPTH_MAX + _ENVELOPE_DEPTH
+            )
+            schema = self._record_schema(*carried) if carried else self.schema
+        except Exception as error:  # noqa: BLE001 - not made by `encode`, as every replica sees
+            raise_if_local(error)
+            name = plain = schema = None
+        if not (isinstance(name, str) and isinstance(plain, dict)):
+            return Failed(
+                "this is not an encoded method call, nothing was applied: use `Replica.do`"
+            )
+        if carried and not name:  # see `encode_schema`
+            return b""
+        known = self._commands.get(name)
+        if known is None:
+            raise MachineTooOld(
+                f"entry {index} asks for {name!r}, which {type(self.state).__name__} does "
+                f"not have; this server stops before it. If others run a newer release, install it "
+                f"here, and bring new commands with `@command(since=...)`. If the method was "
+                f"renamed, keep its name in the log: `@command(name={name!r})`"
+            )
+        path, command = known
+        try:
+            arguments = command.arguments(plain if schema is None else schema.read(name, plain))
+        except Exception as error:
+            raise_if_local(error)
+            raise MachineTooOld(
+                f"entry {index} asks for {command} with {plain!r:.200}, which it does not "
+                f"take, {error!r:.200}; this server stops before it. If others run a newer "
+                f"release, install it here, and bring new arguments with `@command(added=...)`. "
+                f"Else keep their names and types, and give new ones a default"
+            ) from error
+        if command.moment is not None:
+            arguments[command.moment] = Moment(index, stamp / 1000, self.in_force)
+        try:
+            # An empty context hides the process's context variables, such as that of `decimal`.
+            result = Context().run(command.method, part_of(self.state, path), **arguments)
+        except Exception as error:  # noqa: BLE001 - whatever a command raises is its result
+            return failure_of(error)
+        return self._encode_result(name, command, result)
+
+
+def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
+    """Return the state machine for an object with commands. Its `machine` is a `Replicated`.
+
+    A `quorum.sqlite.Database` makes its own.
+    """
+    if make := getattr(state, "_state_machine", None):
+        machine: Sessions = make(call_bytes_max=call_bytes_max, **limits)
+        return machine
+    return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
+
+
+def part_of(state: Any, path: Path) -> Any:
+    """Return the object at this field path."""
+    return attrgetter(".".join(path))(state) if path else state
+
+
+def _inherits(kind: type, wanted: Command) -> bool:
+    return any(marked(each) is wanted for base in kind.__mro__ for each in vars(base).values())
+
+
+def _has_fields(state: Any) -> bool:
+    return field_names(state.__class__) is not None
+
+
+def _generic_class(state: object) -> Any:
+    """Return the object's class, with its type arguments unless slots have dropped them."""
+    return getattr(state, "__orig_class__", type(state))
+
+
+def _commands(state: object, path: Path, annotation: Any) -> dict[str, tuple[Path, Command]]:
+    """All commands of an object and its parts, by their names in the log."""
+    found: dict[str, tuple[Path, Command]] = {}
+    kind: Any = type(state)
+    held: dict[Any, Any] = {}
+    if get_origin(annotation) is kind:
+        held = dict(zip(kind.__parameters__, get_args(annotation), strict=True))
+    for attribute in dir(kind):
+        command = marked(getattr(kind, attribute, None))
+        if command is not None:
+            name = ".".join((*path, command.name))
+            if name in found:
+                raise ConfigError(f"{found[name][1]} and {command} are both called {name!r}")
+            own = held and attribute in vars(kind)  # a base class has its own type variables
+            found[name] = (path, command.of(held) if own else command)
+    for name, hint in field_types(state).items():
+        part = getattr(state, name)
+        if _has_fields(part):
+            found |= _commands(part, (*path, name), hint)
+    return found
+
+
+def _migrations(state: Any, path: Path) -> Iterator[tuple[int, Path, Callable[[Any], None]]]:
+    """Yield the migrations of an object's parts, and then its own."""
+    for name in field_names(state.__class__) or ():
+        yield from _migrations(getattr(state, name), (*path, name))
+    for version, method in migrations_of(type(state)) if not path or _has_fields(state) else ():
+        yield version, path, method

@@ -1,0 +1,254 @@
+"""Translates encoded values from the schema of one release to that of another.
+
+The only change is that a field which the target does not know is left out, if it has its default.
+A reader that knows the field fills that default in again, so nothing is lost. Any other value that
+the target does not know cannot be translated. Values are plain: converted, but not yet CBOR.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, Literal, NamedTuple
+
+import cbor2
+
+from quorum.objects.pydantic_models import GIVEN
+from quorum.objects.records import as_key
+from quorum.objects.schema import Field, Node, Schema, Type
+
+_SCALARS: Final[dict[str, type | tuple[type, ...]]] = {
+    "NoneType": type(None),
+    "bool": bool,
+    "int": int,
+    "float": (int, float),
+    "str": str,
+    "bytes": bytes,
+}
+_SEQUENCES: Final = (list, tuple, set, frozenset)
+_UNKNOWN: Final = Node("any")
+
+
+class Untranslatable(ValueError):
+    """The target schema has no place for a value."""
+
+    def __init__(self, value: Any) -> None:
+        super().__init__()
+        self.value = value
+        self.place = ""
+        """The path of the value, like `.jobs[3].priority`."""
+
+    def __repr__(self) -> str:
+        return f"an unknown value, {self}"
+
+    def __str__(self) -> str:
+        return f"`{self.place.removeprefix('.'):.100}` = {self.value!r:.100}"
+
+
+class Difference(NamedTuple):
+    """Something in the source schema that is not in the target."""
+
+    place: str
+    kind: Literal["field", "required field", "default", "member", "type", "order"]
+    """A `field` has a fixed default. A `member` is one of an enum or of a union."""
+    fields: tuple[Field, Field] | None = None
+    """The field in the source and in the target, if its `default` differs."""
+
+
+class Translator:
+    """Translates values of the source schema to the target.
+
+    Without a source, every unknown field is left out. That is only right for a result, whose
+    reader has no use for it, and for a comparison of states.
+    """
+
+    def __init__(self, source: Schema | None, target: Schema) -> None:
+        self._source, self._target = source or Schema((), ()), target
+        self._drops_any = source is None
+        self._unchanged: dict[tuple[Type, Type], bool] = {}
+
+    def translate(self, value: Any) -> Any:
+        """Return the value as the target would write it, or raise `Untranslatable`."""
+        return self._translate(value, self._source.root, self._target.root)
+
+    def differences(self) -> list[Difference]:
+        """Return everything that the source has and the target has not."""
+        found = self._differences(self._source.root, self._target.root, "", set())
+        return [each for each in found if not (each.fields and self._same_default(*each.fields))]
+
+    # Values.
+
+    def _translate(self, value: Any, source: Type, target: Type) -> Any:
+        if self._is_unchanged(source, target):
+            return value
+        ours = _match(self._source, source, value) or _UNKNOWN
+        theirs = _match(self._target, target, value)
+        if theirs is None:
+            kinds = {self._source.nodes[each].kind for each in source}
+            others = {node.kind for each in target if _is_opaque(node := self._target.nodes[each])}
+            if ours is _UNKNOWN and (self._drops_any or kinds & others):
+                return value  # a date, for instance
+            raise Untranslatable(value)
+        parts = ours.parts if ours.kind == theirs.kind else [()] * len(theirs.parts)
+        match theirs.kind:
+            case "record":
+                return self._record(value, ours, theirs)
+            case "list":
+                pairs = enumerate(value)
+                return [self._part(at, each, parts[0], theirs.parts[0]) for at, each in pairs]
+            case "tuple":
+                items = zip(value, parts, theirs.parts, strict=True)
+                return [self._part(at, *item) for at, item in enumerate(items)]
+            case "dict":
+                keys = [as_key(self._part([k], k, parts[0], theirs.parts[0])) for k in value]
+                values = [self._part([k], v, parts[1], theirs.parts[1]) for k, v in value.items()]
+                return dict(zip(keys, values, strict=True))
+            case _:
+                return value
+
+    def _record(self, value: Mapping[str, Any], ours: Node, theirs: Node) -> dict[str, Any]:
+        translated = dict.fromkeys(name for name in theirs.fields if name in value)  # their order
+        for name, item in value.items():
+            source, default = ours.fields.get(name, ((), None))
+            if name in theirs.fields:
+                translated[name] = self._part(name, item, source, theirs.fields[name].type)
+            elif name == GIVEN and ours.kind == "record":
+                dropped = ours.fields.keys() - theirs.fields.keys()
+                if given := [each for each in item if each not in dropped]:
+                    translated[name] = given
+            elif ours.kind == "record" and name not in ours.fields:
+                translated[name] = item  # not a field, like the places of shared arguments
+            elif not self._drops_any and cbor2.dumps(item) != default:
+                error = Untranslatable(item)
+                error.place = f".{name}"
+                raise error
+        return translated
+
+    def _part(self, step: str | int | list[Any], value: Any, source: Type, target: Type) -> Any:
+        """Translate a field (by its name), an item (by its position), or a key (in a list)."""
+        try:
+            return self._translate(value, source, target)
+        except Untranslatable as error:
+            text = f".{step}" if isinstance(step, str) else f"[{str(step).strip('[]')}]"
+            error.place = text + error.place
+            raise
+
+    def _is_unchanged(self, source: Type, target: Type) -> bool:
+        """Return True if no value of this type needs a translation, so that it can be skipped."""
+        known = self._unchanged.get((source, target))
+        if known is None:
+            found = self._differences(source, target, "", set())
+            known = bool(source) and all(each.kind == "default" for each in found)
+            self._unchanged[source, target] = known
+        return known
+
+    # Types.
+
+    def _differences(
+        self, source: Type, target: Type, place: str, seen: set[tuple[int, int]]
+    ) -> Iterator[Difference]:
+        if any(self._target.nodes[each].kind == "any" for each in target):
+            return
+        pairs = [(each, self._counterpart(each, source, target)) for each in source]
+        for one, other in pairs:
+            if other is None:
+                is_union = any(found is not None for _, found in pairs)
+                yield Difference(place, "member" if is_union else "type")
+            elif (one, other) not in seen:
+                seen.add((one, other))
+                ours, theirs = self._source.nodes[one], self._target.nodes[other]
+                yield from self._node_differences(ours, theirs, place, seen)
+
+    def _node_differences(
+        self, ours: Node, theirs: Node, place: str, seen: set[tuple[int, int]]
+    ) -> Iterator[Difference]:
+        if not set(ours.values) <= set(theirs.values):
+            yield Difference(place, "member")
+        shared = [name for name in ours.fields if name in theirs.fields]
+        if shared != [name for name in theirs.fields if name in ours.fields]:
+            yield Difference(place, "order")
+        for source, target in zip(ours.parts, theirs.parts, strict=True):
+            yield from self._differences(source, target, f"{place}[...]", seen)
+        for name, (source, default) in ours.fields.items():
+            inner = f"{place}.{name}"
+            if name not in theirs.fields:
+                yield Difference(inner, "field" if default else "required field")
+                continue
+            if theirs.fields[name].default not in (None, default):
+                yield Difference(inner, "default", (ours.fields[name], theirs.fields[name]))
+            yield from self._differences(source, theirs.fields[name].type, inner, seen)
+
+    def _same_default(self, ours: Field, theirs: Field) -> bool:
+        """Return True if the defaults differ only by new fields of a nested class."""
+        if not ours.default:
+            return False
+        try:
+            default = self._translate(cbor2.loads(ours.default), ours.type, theirs.type)
+        except Untranslatable:
+            return False
+        return cbor2.dumps(default) == theirs.default
+
+    def _counterpart(self, one: int, source: Type, target: Type) -> int | None:
+        """Return the member of the target that is the same class or container as this one."""
+        other = _most_similar(self._source.nodes[one], self._target, target)
+        if other is None or self._source.nodes[one].kind != "record":
+            return other
+        return (
+            other if _most_similar(self._target.nodes[other], self._source, source) == one else None
+        )
+
+
+def _most_similar(node: Node, schema: Schema, members: Type) -> int | None:
+    def similarity(position: int) -> tuple[int, int, int]:
+        other = schema.nodes[position]
+        shared = node.fields.keys() & other.fields.keys()
+        defaults = sum(node.fields[name].default == other.fields[name].default for name in shared)
+        return len(shared) + len({*node.values} & {*other.values}), defaults, -len(other.fields)
+
+    shape = node.kind, len(node.parts)
+    alike = [at for at in members if (schema.nodes[at].kind, len(schema.nodes[at].parts)) == shape]
+    return max(alike, key=similarity, default=None)
+
+
+def _match(schema: Schema, members: Type, value: Any) -> Node | None:
+    """Return the member of a type that fits a value; of several records, that with most fields."""
+    nodes = [schema.nodes[each] for each in members]
+    nodes = [node for node in nodes if _fits(node, value)]
+    if len(nodes) > 1 and isinstance(value, Mapping):
+        nodes = [node for node in nodes if _has_tags(schema, node, value)]
+        nodes.sort(key=lambda node: (-len(node.fields.keys() & value.keys()), len(node.fields)))
+    return nodes[0] if nodes else None
+
+
+def _fits(node: Node, value: Any) -> bool:
+    """Return whether a value has the outer form that a node describes."""
+    match node.kind:
+        case "record":
+            required = (name for name, field in node.fields.items() if field.default is None)
+            return isinstance(value, Mapping) and all(name in value for name in required)
+        case "dict":
+            return isinstance(value, Mapping)
+        case "list":
+            return isinstance(value, _SEQUENCES)
+        case "tuple":
+            return isinstance(value, list | tuple) and len(value) == len(node.parts)
+        case "choice":
+            return cbor2.dumps(value) in node.values
+        case "flags":
+            return isinstance(value, int) and not value & ~sum(map(cbor2.loads, node.values))
+        case kind:
+            return kind == "any" or isinstance(value, _SCALARS.get(kind, ()))
+
+
+def _has_tags(schema: Schema, node: Node, value: Mapping[str, Any]) -> bool:
+    """Return whether the `Literal` fields fit, by which the records of a union may differ."""
+    for name, field in node.fields.items():
+        choices: Sequence[Node] = [schema.nodes[each] for each in field.type]
+        is_tag = name in value and all(each.kind == "choice" for each in choices)
+        if is_tag and not any(_fits(each, value[name]) for each in choices):
+            return False
+    return True
+
+
+def _is_opaque(node: Node) -> bool:
+    """Return True for a scalar type that is encoded as another one, as a date is."""
+    return node.kind not in _SCALARS and not (node.parts or node.fields or node.values)

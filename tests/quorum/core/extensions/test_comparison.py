@@ -1,0 +1,58 @@
+"""How a server judges its state by the digests of the others."""
+
+from __future__ import annotations
+
+from quorum.core.events import Digested
+from quorum.core.extensions.comparison import OWN_DIGESTS_MAX
+from quorum.core.messages import Digest
+from quorum.core.state import Difference
+
+
+def compare(group, index, states, formats=None):
+    """Give each server the digest with its letter, and return the differences that they find."""
+    for name, state in zip(group.nodes, states, strict=True):
+        if state != "-":
+            digest = Digest(index, state.encode() * 16, format=(formats or {}).get(name, 0))
+            group.step(name, Digested(digest))
+    group.pass_time(1.0)
+    found = {name: node.statistics().difference for name, node in group.nodes.items()}
+    return {name: each for name, each in found.items() if each}
+
+
+def elected(make_group, names):
+    group = make_group(names)
+    group.elect("a")
+    return group
+
+
+def test_the_range_begins_after_the_last_agreement(make_group):
+    """It stays the same while the states go on differing."""
+    group = elected(make_group, "abcde")
+    assert {} == compare(group, 10, "xxxxx")
+    expected = dict.fromkeys("de", Difference(11, 20, ("a", "b", "c"), outvoted=True))
+
+    assert expected == compare(group, 20, "xxxyz")
+    assert expected == compare(group, 30, "xxxyy")
+
+
+def test_only_a_minority_is_ever_outvoted(make_group):
+    """A second server that differs later has no majority against it."""
+    group = elected(make_group, "abc")
+    compare(group, 10, "xxy")
+    found = compare(group, 20, "xzy")
+    assert ["c"] == [name for name, each in found.items() if each.outvoted]
+
+
+def test_only_digests_of_one_index_and_format_are_compared(make_group):
+    """Servers may skip indexes, and releases may encode one state differently."""
+    group = elected(make_group, "abc")
+    assert {} == compare(group, 10, "xx-")
+    assert {} == compare(group, 11, "--y")
+    assert {} == compare(group, 20, "xxy", {"c": 1})
+
+
+def test_a_server_keeps_a_limited_number_of_digests(make_group):
+    """The oldest ones go."""
+    group = elected(make_group, "abc")
+    group.step("b", *(Digested(Digest(index, bytes(16))) for index in range(OWN_DIGESTS_MAX + 5)))
+    assert 5 == min(group.nodes["b"]._state.comparison.own)
