@@ -1,4 +1,4 @@
-"""Runs the command lines of apps/agent/deploy/kubernetes.yaml and apps/agent/deploy/compose.yaml without containers.
+"""Runs the command lines of the agent's kubernetes.yaml and compose.yaml without containers.
 
     unshare --map-root-user --mount --net python -m tests.containers
 

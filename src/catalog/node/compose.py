@@ -1,7 +1,7 @@
 """The composition of a node, given a network and a disk; the clock is trio's.
 
-`catalog.node.open` passes sockets and files. The simulation passes models of them, with a clock of its
-own, and so runs the same composition.
+`catalog.node.open` passes sockets and files. The simulation passes models of them, with a clock
+of its own, and so runs the same composition.
 """
 
 from __future__ import annotations

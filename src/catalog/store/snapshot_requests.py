@@ -1,4 +1,4 @@
-"""The requests that save and restore a snapshot; `catalog_agent.snapshots` has functions for both."""
+"""The requests that save and restore a snapshot of the whole registry, in chunks."""
 
 from __future__ import annotations
 

@@ -165,7 +165,7 @@ class Applied:
 
 @frozen
 class Digested:
-    """The driver has taken a digest of the state machine (see `quorum.core.extensions.comparison`)."""
+    """The driver has taken a digest of the state machine (see `extensions.comparison`)."""
 
     digest: Digest
     environment: str = ""

@@ -98,7 +98,7 @@ class Log:
     def is_founded(self) -> bool:
         """True if the log proves that its first configuration was committed.
 
-        Leaders append nothing but configurations before that (see `quorum.core.extensions.identity`).
+        Leaders append nothing but configurations before that (see `extensions.identity`).
         """
         return self.mark.index > 0 or any(kind != Kind.MEMBERS for kind in self._kinds)
 

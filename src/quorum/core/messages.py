@@ -64,7 +64,7 @@ class Kind(IntEnum):
     """A configuration of the cluster, active as soon as it is appended (§6)."""
     VERSION = 3
     """Switches the state machine's version for all later entries. The payload is the version in
-    decimal digits (see `quorum.core.extensions.versions`)."""
+    decimal digits (see `extensions.versions`)."""
 
 
 @frozen
@@ -172,7 +172,7 @@ class Members:
     once they have caught up, and in the same change the voters that they are `replacing` leave.
     Names are sorted, so equal configurations are equal.
 
-    The leader fills in `cluster_id` and `server_ids` (see `quorum.core.extensions.identity`). Leave them out
+    The leader fills in `cluster_id` and `server_ids` (see `extensions.identity`). Leave them out
     when you ask for a change of members. They do not count when configurations are compared, so you
     can compare the one in force with the one that you asked for.
 
@@ -209,7 +209,7 @@ class Members:
     def counts(self, name: NodeId, server_id: ServerId) -> bool:
         """Return whether answers from this server ID count for this voter.
 
-        Before the bootstrap, and after `quorum.cli.recover`, the configuration has no server IDs, so
+        Before the bootstrap, and after `quorum recover`, the configuration has no server IDs, so
         any ID counts.
         """
         return not self.server_ids or (name, server_id) in self.server_ids
@@ -322,7 +322,7 @@ class VoteReply:
     removed: bool = False
     """The candidate is not a member any more, and its log does not show that."""
     time: int = 0
-    """The voter's cluster time, if both logs end in the same term (see `quorum.core.extensions.clock`)."""
+    """The voter's cluster time, if both logs end in the same term (see `extensions.clock`)."""
 
 
 @final
@@ -341,7 +341,7 @@ class AppendEntries:
     sent: float = 0.0
     """When the leader sent it, in seconds of the leader's clock (see `quorum.core.lease`)."""
     time: int = 0
-    """The same moment in milliseconds of cluster time (see `quorum.core.extensions.clock`)."""
+    """The same moment in milliseconds of cluster time (see `extensions.clock`)."""
 
 
 @final
@@ -366,7 +366,7 @@ class AppendReply:
 @final
 @value
 class ConfirmLeader:
-    """The leader asks whether its term is still the newest (see `quorum.core.extensions.confirmation`)."""
+    """The leader asks whether its term is still the newest (see `extensions.confirmation`)."""
 
     term: Term
     round: int
@@ -473,7 +473,7 @@ class ServerDigests:
 
 @frozen
 class Digests:
-    """All digests that the leader knows, or a follower's own (see `quorum.core.extensions.comparison`)."""
+    """All digests that the leader knows, or a follower's own (see `extensions.comparison`)."""
 
     term: Term
     rows: tuple[ServerDigests, ...]

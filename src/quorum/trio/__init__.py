@@ -6,6 +6,6 @@
                                      |-> the link         (`quorum.net`)
 
 `loop` takes the events that have happened, steps the core, and carries out its effects. `inbox`
-collects the events, and `quorum.pending.requests` the requests. `replica` and `session` repeat requests
+collects the events, and `quorum.pending` the requests. `replica` and `session` repeat requests
 with the help of `retry`.
 """

@@ -1,6 +1,6 @@
-"""Turns the data of one server into a new cluster, in two steps (see `quorum.core.extensions.lineage`).
+"""Turns the data of one server into a new cluster, in two steps (see `extensions.lineage`).
 
-1. `quorum.cli.recover` or `quorum.cli.backup` appends a configuration with the new cluster ID to the log.
+1. `quorum recover` or `quorum backup` appends a configuration with the new cluster ID to the log.
 2. At its next start the server applies the whole log, tells the state machine, and replaces the log
    by a snapshot at the new cluster's first index. The tools cannot do that without the state
    machine. Nothing is served meanwhile, and after a crash this step begins again.

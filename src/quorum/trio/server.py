@@ -265,7 +265,7 @@ class Server:
         return index
 
     async def backup(self, path: str | Path, *, disk: Disk | None = None) -> Index:
-        """Save the state to a file for `quorum.cli.backup.restore`; return the index of its last entry.
+        """Save the state to a file for `quorum backup restore`; return the index of its last entry.
 
         The file has all commands that were complete before this call. It replaces an existing file
         only when it is complete. `disk` is a simulated disk, for tests. Raises `OSError`, and the

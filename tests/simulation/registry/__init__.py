@@ -2,9 +2,9 @@
 
     python -m tests.simulation registry --seeds 20
 
-It runs the agents as `catalog.node.compose` assembles them, each in a trio loop with its own clock, over
-a network in memory. `world` explains why. `invariants` and `chaos` list the properties that are
-checked.
+It runs the agents as `catalog.node.compose` assembles them, each in a trio loop with its own
+clock, over a network in memory. `world` explains why. `invariants` and `chaos` list the properties
+that are checked.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """An agent on the simulated network.
 
-It is composed as in production (`catalog.node.compose`), of the same parts: Raft with its driver, gossip
+`catalog.node.compose` builds it of the same parts as in production: Raft with its driver, gossip
 with its driver, the registry, all tasks of servers and agents. Sockets, TLS and files are models.
 The bootstrap of the cluster is left out: its three servers know each other from the start.
 """
