@@ -11,9 +11,9 @@ from quorum.core.effects import Persist
 from quorum.core.messages import AppendEntries, Members
 from quorum.core.raft import Raft
 from quorum.core.state import State
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
 from tests.sabotage.mixes import CHANGES, CRASHES, ELECTED, INSTANT, PAUSES, PLAIN
 from tests.sabotage.rows import CrashPoints, Named, Orders, Seeds, broken
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_election.py::"
 

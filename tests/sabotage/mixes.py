@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorum.config import Config
-from quorum.testing.simulation import Faults
+from tests.simulation.raft.world import Faults
 
 CHANGES = Faults(
     timed=("members", "members", "partition", "crash", "slow disk"),

@@ -10,8 +10,8 @@ from quorum.core.extensions import identity, screening
 from quorum.core.messages import Members
 from quorum.core.state import State
 from quorum.objects.object_snapshot import ObjectSnapshots
-from quorum.testing.simulation import Faults
 from tests.sabotage.rows import Named, Orders, Scenario, Seeds, broken
+from tests.simulation.raft.world import Faults
 
 WIPES = {"faults": Faults(timed=("wiped disk", "leader cut off"), interval=1.0), "steps": 800}
 LEASED = {"leases": 1, "heartbeats": 1, "instant_disks": True}

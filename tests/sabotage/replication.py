@@ -14,9 +14,9 @@ from quorum.core.progress import Mode, Progress
 from quorum.core.raft import Raft
 from quorum.core.state import State
 from quorum.machine.state_machine import CommandMachine, Failed
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
 from tests.sabotage.mixes import CHANGES, CRASHES, INSTANT, LOGS
 from tests.sabotage.rows import CrashPoints, Named, Orders, Seeds, broken
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TESTS = "tests/quorum/core/test_replication.py::"
 

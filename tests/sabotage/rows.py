@@ -23,10 +23,10 @@ from typing import Any, Protocol
 import pytest
 from attrs import field, frozen
 
-from quorum.testing.simulation import run
-from quorum.testing.simulation.invariants import Violation
 from tests.simulation.raft.crash_points import crash_points, play
 from tests.simulation.raft.exhaustive import Budget, Search
+from tests.simulation.raft.world import run
+from tests.simulation.raft.world.invariants import Violation
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 

@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from quorum.testing.simulation import run
 from tests.sabotage.__main__ import main
 from tests.sabotage.mixes import CHANGES, CRASHES, DRIFTING, LEASES, PAUSES
 from tests.sabotage.rows import Row, Seeds
 from tests.sabotage.table import CHAPTERS, ROWS
+from tests.simulation.raft.world import run
 
 pytestmark = pytest.mark.long
 

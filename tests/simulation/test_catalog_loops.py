@@ -20,7 +20,7 @@ from catalog.api import Catalog
 from catalog.errors import CatalogError, Refused, Unavailable
 from catalog.features.kv.values import KeyValue
 from catalog_agent.demo.processes import Child, Supervisor
-from quorum.testing.simulation.linearizability import Operation, unexplained
+from tests.simulation.raft.world.linearizability import Operation, unexplained
 
 pytestmark = pytest.mark.long
 

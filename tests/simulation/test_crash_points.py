@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from quorum.testing.simulation.invariants import Violation
 from tests.simulation.raft.crash_points import FOUNDERS, crash_points, play
 from tests.simulation.raft.crashes import Crash
+from tests.simulation.raft.world.invariants import Violation
 
 SERVERS = (*FOUNDERS, "d")
 

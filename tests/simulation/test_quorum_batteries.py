@@ -16,8 +16,9 @@ from attrs import define, frozen
 from quorum import Replicated
 from quorum.batteries import Counter, Dict, LeaseLost, Lock, Locks, Queue, Set, Value, hold
 from quorum.objects.commands import command_of, encode
-from quorum.testing import Client, simulate
-from quorum.testing.simulation import run
+from quorum.testing import simulate
+from quorum.testing.client import Client
+from tests.simulation.raft.world import run
 
 
 @frozen

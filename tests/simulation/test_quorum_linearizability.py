@@ -8,7 +8,7 @@ from itertools import permutations
 import hypothesis.strategies as st
 from hypothesis import given
 
-from quorum.testing.simulation.linearizability import Operation, linearizable, unexplained
+from tests.simulation.raft.world.linearizability import Operation, linearizable, unexplained
 
 NEVER = float("inf")
 

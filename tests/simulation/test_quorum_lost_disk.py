@@ -13,13 +13,13 @@ from attrs import define, evolve
 from quorum.config import Config
 from quorum.core.events import MembersProposed
 from quorum.core.messages import Members
-from quorum.testing.simulation.faults import Faults, Pace
-from quorum.testing.simulation.machines import ListsWorkload
-from quorum.testing.simulation.nemesis import Nemesis
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.trace import Trace
-from quorum.testing.simulation.trial import Trial
-from quorum.testing.simulation.world import World
+from tests.simulation.raft.world.faults import Faults, Pace
+from tests.simulation.raft.world.machines import ListsWorkload
+from tests.simulation.raft.world.nemesis import Nemesis
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.trace import Trace
+from tests.simulation.raft.world.trial import Trial
+from tests.simulation.raft.world.world import World
 
 pytestmark = pytest.mark.long
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from quorum import Config
-from quorum.testing.simulation import Faults, run
-from quorum.testing.simulation.player import page
-from quorum.testing.simulation.trace import Note, Scene
+from tests.simulation.raft.world import Faults, run
+from tests.simulation.raft.world.player import page
+from tests.simulation.raft.world.trace import Note, Scene
 
 BROWSER = shutil.which("chromium") or shutil.which("google-chrome") or ""
 

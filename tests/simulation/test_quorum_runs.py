@@ -13,10 +13,10 @@ import pytest
 from quorum.config import Config
 from quorum.machine.state_machine import CommandMachine
 from quorum.storage.journal_files import JournalFiles
-from quorum.testing.simulation import Faults, Report, run
-from quorum.testing.simulation.invariants import Violation
 from tests.simulation.raft.__main__ import main
 from tests.simulation.raft.soak import soak
+from tests.simulation.raft.world import Faults, Report, run
+from tests.simulation.raft.world.invariants import Violation
 
 
 @pytest.mark.long
@@ -55,7 +55,7 @@ def test_clusters_of_other_sizes_keep_the_invariants(nodes):
 @pytest.mark.long
 def test_equal_seeds_are_equal_runs_in_every_process():
     """The runs do not depend on the hash seed."""
-    script = "from quorum.testing.simulation import run; print(run(5, steps=300).digests[5])"
+    script = "from tests.simulation.raft.world import run; print(run(5, steps=300).digests[5])"
     digests = [
         subprocess.run(
             [sys.executable, "-c", script],

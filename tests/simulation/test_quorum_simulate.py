@@ -18,7 +18,7 @@ from quorum.batteries import LeaseLost, hold
 from quorum.batteries import Lock as Lease
 from quorum.testing import SimulationFailed, simulate
 from quorum.testing.determinism import CAUSES
-from quorum.testing.simulation import Faults
+from tests.simulation.raft.world import Faults
 
 CRASHES = Faults(timed=("crash",), interval=0.5)
 

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from quorum.core.effects import Role
-from quorum.testing.simulation import run
-from quorum.testing.simulation.pages import text
-from quorum.testing.simulation.player import page
-from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Step
 from tests.simulation.raft.__main__ import main
+from tests.simulation.raft.world import run
+from tests.simulation.raft.world.pages import text
+from tests.simulation.raft.world.player import page
+from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Step
 
 RECORDS: list[Record] = [
     Note(0.0, "n1", "starts"),

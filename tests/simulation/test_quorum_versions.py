@@ -10,11 +10,11 @@ from quorum import CommandMachine, Entry, MachineTooOld, Members
 from quorum.core.events import Proposed, UpgradeProposed
 from quorum.core.extensions import versions
 from quorum.machine.state_machine import StateMachine
-from quorum.testing.simulation.faults import Faults, Pace, draw_config
-from quorum.testing.simulation.machines import Workload
-from quorum.testing.simulation.nemesis import Nemesis
-from quorum.testing.simulation.trace import Trace
-from quorum.testing.simulation.world import World
+from tests.simulation.raft.world.faults import Faults, Pace, draw_config
+from tests.simulation.raft.world.machines import Workload
+from tests.simulation.raft.world.nemesis import Nemesis
+from tests.simulation.raft.world.trace import Trace
+from tests.simulation.raft.world.world import World
 
 STEPS = 3000
 

@@ -14,13 +14,12 @@
 
 `check_machine` tests whether a state machine is deterministic, and `check_upgrade` whether two
 releases can run together. `open_cluster` runs real servers in memory, for tests of whole
-applications, and `quorum.testing.stateful` lets hypothesis break a cluster.
+applications.
 
 Each implementation of `Storage` and `Link` must pass `STORAGE_CHECKS` and `LINK_CHECKS`.
 `FaultyDisk` simulates disk faults. `docs/testing.md` explains all of them.
 """
 
-from quorum.testing.client import Client
 from quorum.testing.cluster import Cluster, open_cluster
 from quorum.testing.determinism import check_machine
 from quorum.testing.faulty_disk import FaultyDisk, PowerCut
@@ -32,7 +31,6 @@ from quorum.testing.upgrade import check_upgrade
 __all__ = [
     "LINK_CHECKS",
     "STORAGE_CHECKS",
-    "Client",
     "Cluster",
     "FaultyDisk",
     "LinkCheck",

@@ -13,9 +13,9 @@ from quorum.core.messages import NodeId
 from quorum.errors import Indeterminate, QuorumError, Stopped
 from quorum.machine.state_machine import succeeded
 from quorum.pending.futures import refused, stopped, superseded
-from quorum.testing.simulation.clients import Call, Outcome
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.trial import Trial
+from tests.simulation.raft.world.clients import Call, Outcome
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.trial import Trial
 
 M = TypeVar("M")
 T = TypeVar("T")

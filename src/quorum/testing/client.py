@@ -12,9 +12,9 @@ from quorum.pending.futures import stopped
 from quorum.testing.caller import Caller
 from quorum.testing.history import History
 from quorum.testing.simulated_server import replica_at
-from quorum.testing.simulation.trial import Trial
 from quorum.trio.replica import Replica
 from quorum.trio.undo import Claims
+from tests.simulation.raft.world.trial import Trial
 
 M = TypeVar("M")
 T = TypeVar("T")

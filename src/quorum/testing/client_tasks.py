@@ -19,9 +19,9 @@ from quorum.errors import ProposalError, SessionExpired, Stopped
 from quorum.testing.client import Client
 from quorum.testing.history import History
 from quorum.testing.scheduling import seeded
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.trial import Trial, where
 from quorum.trio.undo import Claims
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.trial import Trial, where
 
 M = TypeVar("M")
 

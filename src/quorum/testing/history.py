@@ -1,7 +1,7 @@
 """The history of a simulated run: all values that clients put and got, and its check.
 
 A store is linearizable if each `put` and `get` seems to happen at one moment between its call and
-its return. `quorum.testing.simulation.linearizability` searches for such an order. This module
+its return. `quorum.testing.linearizability` searches for such an order. This module
 models keys that hold the value that was put last, and describes a history without such an order.
 
 Calls and returns are ordered by sequence numbers, not by their times: virtual time stands still
@@ -20,8 +20,8 @@ from typing import Any, TypeVar
 import trio
 from attrs import define, evolve, field, frozen
 
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.linearizability import TooHard, Values, explained
+from quorum.testing.linearizability import TooHard, Values, explained
+from tests.simulation.raft.world.invariants import Violation
 
 T = TypeVar("T", bound=Hashable)
 
@@ -48,7 +48,7 @@ class Access:
     """Virtual time of the return, in seconds."""
 
     def after(self, state: Values) -> Values | None:
-        """See `quorum.testing.simulation.linearizability.Timed`."""
+        """See `quorum.testing.linearizability.Timed`."""
         return (self.value,) if self.put or state == (self.value,) else None
 
     def __str__(self) -> str:

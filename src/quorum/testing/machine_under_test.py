@@ -13,9 +13,9 @@ from quorum.machine.state_machine import StateMachine
 from quorum.objects.replicated_object import Replicated, with_sessions
 from quorum.testing.determinism import opened
 from quorum.testing.history import History
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.machines import Workload
-from quorum.testing.simulation.trial import where
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.machines import Workload
+from tests.simulation.raft.world.trial import where
 
 
 def _nothing(_: Random) -> bytes:

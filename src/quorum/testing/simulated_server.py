@@ -22,10 +22,10 @@ from quorum.objects.schema_in_force import SchemaInForce
 from quorum.pending.futures import stopped
 from quorum.testing.caller import Caller
 from quorum.testing.machine_under_test import without_sessions
-from quorum.testing.simulation.node import Node
 from quorum.trio.replica import LocalClient, Replica
 from quorum.trio.server import Server
 from quorum.trio.undo import Claims
+from tests.simulation.raft.world.node import Node
 
 S = TypeVar("S")
 

@@ -21,7 +21,7 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from quorum.errors import ConfigError
-from quorum.testing.simulation import run
+from tests.simulation.raft.world import run
 
 ABC = Members(voters=("a", "b", "c"))
 

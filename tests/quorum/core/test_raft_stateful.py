@@ -28,8 +28,8 @@ from quorum.core.events import (
 )
 from quorum.core.messages import Members
 from quorum.core.raft import Raft
-from quorum.testing.simulation.invariants import Invariants
-from quorum.testing.simulation.simulated_disk import Save, SimulatedDisk
+from tests.simulation.raft.world.invariants import Invariants
+from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 
 NAMES = ("a", "b", "c")
 ABC = Members(voters=NAMES)

@@ -60,7 +60,7 @@ from quorum.core.messages import (
     TimeoutNow,
     VoteReply,
 )
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 TRACES = sorted((Path(__file__).parent / "traces").glob("*.txt"))
 ROUNDS_MAX = 100

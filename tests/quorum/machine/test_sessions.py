@@ -23,7 +23,7 @@ from quorum.machine.session_requests import (
 )
 from quorum.machine.sessions import EXPIRED, FORGOTTEN, Sessions
 from quorum.machine.state_machine import snapshot_bytes
-from quorum.testing.simulation import run
+from tests.simulation.raft.world import run
 
 SECOND = 1_000
 

@@ -26,7 +26,7 @@ from quorum import (
 from quorum.batteries import Dict, Queue
 from quorum.machine.state_machine import snapshot_bytes
 from quorum.objects.commands import command_of, encode
-from quorum.testing.simulation import run
+from tests.simulation.raft.world import run
 
 
 @frozen

@@ -34,8 +34,8 @@ from quorum import (
     TcpLinks,
     open_server,
 )
-from quorum.testing.simulation.linearizability import Operation, unexplained
-from quorum.testing.simulation.machines import Lists
+from tests.simulation.raft.world.linearizability import Operation, unexplained
+from tests.simulation.raft.world.machines import Lists
 
 pytestmark = pytest.mark.long
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import trio
 from attrs import define, field
 
-from quorum.testing.simulation.invariants import Violation
+from tests.simulation.raft.world.invariants import Violation
 
 
 def require(condition: object, promise: str, detail: str) -> None:

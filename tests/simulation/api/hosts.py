@@ -15,10 +15,10 @@ from quorum import Config, JournalStorage, Members, QuorumError, Replica, TcpLin
 from quorum.core.effects import Persist
 from quorum.health import check
 from quorum.testing.faulty_disk import FaultyDisk, PowerCut
-from quorum.testing.simulation.invariants import Violation
 from tests.simulation.api.application import ALLOCATE, OLD
 from tests.simulation.api.checks import require
 from tests.simulation.api.network import HERE, Listener, Network
+from tests.simulation.raft.world.invariants import Violation
 
 NAMES = ("n1", "n2", "n3", "n4")
 """Three servers, and a spare machine."""

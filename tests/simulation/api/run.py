@@ -15,7 +15,6 @@ import trio
 from attrs import asdict, define, field, frozen
 
 from quorum.testing.scheduling import seeded, without_threads
-from quorum.testing.simulation.invariants import Violation
 from quorumkit.errors import first_error
 from tests.simulation.api import procedures
 from tests.simulation.api.application import NEW, OLD, Release
@@ -33,6 +32,7 @@ from tests.simulation.api.workload import (
     watch_keys,
 )
 from tests.simulation.api.world import World
+from tests.simulation.raft.world.invariants import Violation
 
 READINGS_MAX = 100_000
 """Readings of the clock at one moment after which a task is said to spin."""

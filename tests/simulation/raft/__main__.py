@@ -11,12 +11,12 @@ import sys
 from pathlib import Path
 from time import perf_counter
 
-from quorum.testing.simulation import pages
-from quorum.testing.simulation.report import Report
-from quorum.testing.simulation.trial import STEPS, run
 from tests.simulation.raft import link_table, search
 from tests.simulation.raft.links import HOLD_MIN
 from tests.simulation.raft.soak import soak
+from tests.simulation.raft.world import pages
+from tests.simulation.raft.world.report import Report
+from tests.simulation.raft.world.trial import STEPS, run
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -22,8 +22,8 @@ from quorum.core.events import (
     TransferRequested,
 )
 from quorum.core.messages import Members, NodeId
-from quorum.testing.simulation.invariants import Violation
 from tests.simulation.raft.crashes import Crash, Rig
+from tests.simulation.raft.world.invariants import Violation
 
 FOUNDERS = ("a", "b", "c")
 SUCCESSORS = ("b", "c", "d")

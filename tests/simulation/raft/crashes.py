@@ -46,9 +46,9 @@ from quorum.core.events import (
 from quorum.core.messages import Entries, Index, InstallSnapshot, Kind, Members, NodeId, Term
 from quorum.core.raft import Raft
 from quorum.machine.state_machine import snapshot_bytes
-from quorum.testing.simulation.invariants import Invariants, Violation
-from quorum.testing.simulation.machines import Lists
-from quorum.testing.simulation.simulated_disk import Save, SimulatedDisk
+from tests.simulation.raft.world.invariants import Invariants, Violation
+from tests.simulation.raft.world.machines import Lists
+from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
 
 CONFIG = Config(snapshot_entries=6, tail_entries=1, commit_delay=0.01, entries_max=2)
 PATIENCE = 40.0

@@ -32,9 +32,9 @@ from quorum.core.messages import (
     NodeId,
     VoteReply,
 )
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.logs import is_quorum
 from tests.simulation.raft.local import Local, LogEntry, Outcome, Post, Servers, digest
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.logs import is_quorum
 
 
 @frozen

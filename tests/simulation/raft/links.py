@@ -23,12 +23,12 @@ from quorum.config import Config
 from quorum.core.effects import Role
 from quorum.core.events import Proposed
 from quorum.core.messages import Members, NodeId, Term
-from quorum.testing.simulation.faults import Faults, Pace
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.machines import Lists, Workload
-from quorum.testing.simulation.trace import Trace
-from quorum.testing.simulation.world import World
 from tests.simulation.raft.topologies import Situation
+from tests.simulation.raft.world.faults import Faults, Pace
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.machines import Lists, Workload
+from tests.simulation.raft.world.trace import Trace
+from tests.simulation.raft.world.world import World
 
 HOLD = 40.0
 """The default duration of the partial partition, in election timeouts."""

@@ -49,8 +49,8 @@ from quorum.core.messages import (
 )
 from quorum.core.raft import Raft
 from quorum.core.state import State
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 PLAIN = Config(pre_vote=False, check_quorum=False, entries_max=1, commit_delay=10**6)
 """Plain Raft, which allows every history that PreVote and CheckQuorum allow, and more; one entry

@@ -22,8 +22,8 @@ from quorum.storage import SPARE_SNAPSHOTS_MAX
 from quorum.testing import FaultyDisk
 from quorum.testing.cluster import Cluster
 from quorum.testing.scheduling import seeded
-from quorum.testing.simulation.bounds import check_bounds
-from quorum.testing.simulation.invariants import Violation
+from tests.simulation.raft.world.bounds import check_bounds
+from tests.simulation.raft.world.invariants import Violation
 
 MEMBERS = Members(voters=("a", "b", "c"))
 CONFIG = Config(snapshot_entries=50, tail_entries=5, pending_max=32, forward=True)

@@ -37,9 +37,9 @@ from catalog.config.autopilot import AutopilotConfig
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterCheck, DeregisterService
-from quorum.testing.simulation.linearizability import unexplained
 from quorumkit.addresses import format_address
 from tests.catalog.features.local.comparison import difference
+from tests.simulation.raft.world.linearizability import unexplained
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.loops import deterministic
 from tests.simulation.registry.network import Way, address_of

@@ -30,7 +30,7 @@ from catalog.features.sessions.table import CreateSession
 from catalog.features.sessions.values import Session
 from catalog.rpc.request import Consistency
 from catalog.store.write import Write
-from quorum.testing.simulation.linearizability import Operation
+from tests.simulation.raft.world.linearizability import Operation
 from tests.simulation.registry.invariants import Invariants, Violation
 from tests.simulation.registry.site import Agent, Site
 from tests.simulation.registry.world import World

@@ -6,7 +6,7 @@ the whole run.
 Many faults of a registry are in its tasks, not in its pure parts: a write that is repeated, a
 comparison that is due, a request that waits. So the real agents run here (`site`), each in its own
 process (`loops`). Raft and gossip also have simulators of their own that look deeper
-(`quorum.testing.simulation`, `tests.simulation.gossip`): there writes are lost in a power failure,
+(`tests.simulation.raft`, `tests.simulation.gossip`): there writes are lost in a power failure,
 and every message is checked.
 """
 

@@ -24,7 +24,7 @@ from quorum.core.messages import (
 )
 from quorum.net import wire
 from quorum.storage.replay import Replay
-from quorum.testing.simulation.bounds import check_collections
+from tests.simulation.raft.world.bounds import check_collections
 
 LARGEST = (1 << 64) - 1
 

@@ -9,7 +9,7 @@ from quorum.config import Config
 from quorum.core.effects import Answer, Send
 from quorum.core.events import ReadRequested
 from quorum.core.extensions.thrift import DELAYS_MAX
-from quorum.testing.simulation import run
+from tests.simulation.raft.world import run
 
 CONFIG = Config(thrifty_after=3, forward=True)
 

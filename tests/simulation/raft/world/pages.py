@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from quorum.testing.simulation import player
-from quorum.testing.simulation.report import Report
-from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Step
+from tests.simulation.raft.world import player
+from tests.simulation.raft.world.report import Report
+from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Remark, Step
 
 
 def write(directory: Path, report: Report) -> None:

@@ -14,7 +14,7 @@ from random import Random
 from attrs import Factory, define
 
 from quorum.core.messages import NodeId
-from quorum.testing.simulation.faults import Faults
+from tests.simulation.raft.world.faults import Faults
 
 
 @define

@@ -18,7 +18,7 @@ from quorum.core.effects import Effect, Persist, Role
 from quorum.core.events import Event
 from quorum.core.messages import Entries, Index, Members, Message, NodeId, Term
 from quorum.core.raft import Statistics
-from quorum.testing.simulation import story
+from tests.simulation.raft.world import story
 
 
 @frozen

@@ -13,8 +13,8 @@ from quorum.core.events import Event, Persisted, Proposed, Received, Recovered
 from quorum.core.messages import AppendEntries, NodeId, RequestVote, SnapshotMark
 from quorum.core.raft import Raft
 from quorum.storage import new_server_id
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.world import World
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.world import World
 
 ROUNDS = 16
 """Message rounds of the second cluster: enough for an election, the bootstrap and some commands."""

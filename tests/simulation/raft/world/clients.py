@@ -25,9 +25,9 @@ from quorum.core.messages import Index, NodeId, Term
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.sessions import EXPIRED
 from quorum.machine.state_machine import Failed, StateMachine
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.linearizability import Operation
-from quorum.testing.simulation.machines import Workload
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.linearizability import Operation
+from tests.simulation.raft.world.machines import Workload
 
 
 class Outcome(Enum):

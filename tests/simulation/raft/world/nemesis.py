@@ -13,12 +13,12 @@ from attrs import define, evolve
 from quorum.core.events import Event, MembersProposed, Received, TransferRequested
 from quorum.core.messages import Forward, Kind, Members, NodeId
 from quorum.storage import new_server_id
-from quorum.testing.simulation.faults import Faults
-from quorum.testing.simulation.logs import Log, is_quorum
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.second_cluster import bootstrap_again
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
-from quorum.testing.simulation.world import World
+from tests.simulation.raft.world.faults import Faults
+from tests.simulation.raft.world.logs import Log, is_quorum
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.second_cluster import bootstrap_again
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
+from tests.simulation.raft.world.world import World
 
 
 @define

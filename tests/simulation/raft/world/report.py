@@ -11,7 +11,7 @@ from typing import Any
 
 from attrs import define, field
 
-from quorum.testing.simulation.trace import Record
+from tests.simulation.raft.world.trace import Record
 
 
 @define

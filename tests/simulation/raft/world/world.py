@@ -67,15 +67,15 @@ from quorum.machine.state_machine import (
 )
 from quorum.net import wire
 from quorum.storage import new_server_id
-from quorum.testing.simulation.bounds import check_bounds
-from quorum.testing.simulation.clients import Clients
-from quorum.testing.simulation.faults import Faults, Pace
-from quorum.testing.simulation.invariants import ROUNDING, Invariants, Violation
-from quorum.testing.simulation.machines import Workload
-from quorum.testing.simulation.network import Network
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.simulated_disk import Save, SimulatedDisk
-from quorum.testing.simulation.trace import Flight, Trace
+from tests.simulation.raft.world.bounds import check_bounds
+from tests.simulation.raft.world.clients import Clients
+from tests.simulation.raft.world.faults import Faults, Pace
+from tests.simulation.raft.world.invariants import ROUNDING, Invariants, Violation
+from tests.simulation.raft.world.machines import Workload
+from tests.simulation.raft.world.network import Network
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.simulated_disk import Save, SimulatedDisk
+from tests.simulation.raft.world.trace import Flight, Trace
 
 DOUBT_TIMEOUTS = 10
 """Election timeouts after a change of leader for which a command waits for its result."""

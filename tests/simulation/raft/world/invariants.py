@@ -54,9 +54,9 @@ from quorum.core.messages import (
     VoteReply,
 )
 from quorum.core.raft import Statistics
-from quorum.testing.simulation.differences import describe_difference
-from quorum.testing.simulation.logs import Chain, Ledger, Log, View, is_quorum
-from quorum.testing.simulation.simulated_disk import SimulatedDisk
+from quorum.testing.differences import describe_difference
+from tests.simulation.raft.world.logs import Chain, Ledger, Log, View, is_quorum
+from tests.simulation.raft.world.simulated_disk import SimulatedDisk
 
 ROUNDING = 1e-7
 """Seconds that a sum of floating-point times may be off."""

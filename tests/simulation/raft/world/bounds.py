@@ -15,7 +15,7 @@ from quorum.core.extensions.backlog import ENTRY_BYTES
 from quorum.core.forwarding import SEEN_FORWARDS_MAX
 from quorum.core.raft import APPLY_AHEAD_MAX, Raft
 from quorum.core.state import UNCOMMITTED_ENTRIES_MAX, State
-from quorum.testing.simulation.invariants import Violation
+from tests.simulation.raft.world.invariants import Violation
 
 WARNING_KINDS_MAX = 8
 """Different warnings that a core gives."""

@@ -20,17 +20,18 @@ from quorum.config import Config
 from quorum.core.messages import Members
 from quorum.machine.state_machine import StateMachine
 from quorum.testing.determinism import CAUSES, state_bytes
-from quorum.testing.simulation.clients import Call, Client, Outcome, Session
-from quorum.testing.simulation.differences import describe_difference
-from quorum.testing.simulation.faults import Faults, Pace, draw_config
-from quorum.testing.simulation.invariants import Violation
-from quorum.testing.simulation.linearizability import TooHard, unexplained
-from quorum.testing.simulation.machines import ListsWorkload, Workload
-from quorum.testing.simulation.nemesis import Nemesis
-from quorum.testing.simulation.node import Node
-from quorum.testing.simulation.report import Finding, Report
-from quorum.testing.simulation.trace import Trace
-from quorum.testing.simulation.world import World
+from quorum.testing.differences import describe_difference
+from quorum.testing.linearizability import TooHard
+from tests.simulation.raft.world.clients import Call, Client, Outcome, Session
+from tests.simulation.raft.world.faults import Faults, Pace, draw_config
+from tests.simulation.raft.world.invariants import Violation
+from tests.simulation.raft.world.linearizability import unexplained
+from tests.simulation.raft.world.machines import ListsWorkload, Workload
+from tests.simulation.raft.world.nemesis import Nemesis
+from tests.simulation.raft.world.node import Node
+from tests.simulation.raft.world.report import Finding, Report
+from tests.simulation.raft.world.trace import Trace
+from tests.simulation.raft.world.world import World
 
 STEPS = 2_000
 """The default number of steps in the first phase."""

@@ -16,8 +16,8 @@ from string import Template
 from typing import Any
 
 from quorum.core.messages import NodeId
-from quorum.testing.simulation.story import describe_fault
-from quorum.testing.simulation.trace import Fate, Flight, Note, Record, Remark, Scene
+from tests.simulation.raft.world.story import describe_fault
+from tests.simulation.raft.world.trace import Fate, Flight, Note, Record, Remark, Scene
 
 LOST_FRAMES = 3
 """Frames for which a message that is lost at once can be seen."""
@@ -37,7 +37,7 @@ def page(records: Sequence[Record], *, title: str, subtitle: str = "") -> str:
         "frames": [_frame(record) for record in shown],
         "flights": list(_flights(records, shown)),
     }
-    template = _Page((files("quorum.testing.simulation") / "player.html").read_text("utf-8"))
+    template = _Page((files("tests.simulation.raft.world") / "player.html").read_text("utf-8"))
     return template.substitute(title=html.escape(title), data=_embedded(data))
 
 

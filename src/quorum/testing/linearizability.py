@@ -5,19 +5,15 @@ call and its return. The search is Wing and Gong's with Lowe's memoization: pick
 no pending one must precede, apply it to the model, go on; remember every (set of operations done,
 state) that led nowhere. An operation whose outcome is unknown may happen at any time after its
 call, or never.
-
-The histories here are of lists to which unique values are appended
-(`quorum.testing.simulation.machines.Lists`); different lists are independent, so each is searched
-by itself. `explained` takes operations of other kinds, too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Sequence
 from math import inf
 from typing import Protocol, TypeAlias
 
-from attrs import define, frozen
+from attrs import define
 
 Values: TypeAlias = tuple[Hashable, ...]
 """A state, e.g. the values of a list."""
@@ -48,55 +44,17 @@ class Timed(Protocol):
         ...
 
 
-@frozen
-class Operation:
-    """An append (`value` is given) or a read of one list."""
-
-    key: str
-    invoked: float
-    returned: float
-    """Infinite when the outcome is unknown."""
-    value: int | None
-    seen: Values | None
-    """The list as the client saw it; None when it saw nothing."""
-
-    def after(self, state: Values) -> Values | None:
-        """See `Timed`."""
-        after = state if self.value is None else (*state, self.value)
-        return after if self.seen is None or self.seen == after else None
-
-
 @define
 class _Call:
     """A node in the list of calls and returns, in the order of time."""
 
-    operation: Timed
+    operation: Timed | None
+    """None in the head of the list."""
     bit: int
     match: _Call | None = None
     """A call's return; None in a return."""
     before: _Call | None = None
     after: _Call | None = None
-
-
-def unexplained(history: Iterable[Operation]) -> str | None:
-    """Return the name of a list whose history is not linearizable, or None.
-
-    Raise `TooHard` if a history has too much concurrency to decide.
-    """
-    lists: dict[str, list[Operation]] = {}
-    for operation in history:
-        lists.setdefault(operation.key, []).append(operation)
-    return next((key for key, part in lists.items() if not linearizable(part)), None)
-
-
-def linearizable(history: Iterable[Operation]) -> bool:
-    """Return True if the operations on one list are linearizable."""
-    everything = list(history)
-    # An append of unknown outcome that no client saw need not have happened.
-    visible = {value for each in everything for value in each.seen or ()}
-    return explained(
-        [each for each in everything if each.seen is not None or each.value in visible], ()
-    )
 
 
 def explained(operations: Sequence[Timed], state: Values) -> bool:
@@ -108,7 +66,7 @@ def explained(operations: Sequence[Timed], state: Values) -> bool:
     path: list[tuple[_Call, Values]] = []
     entry = head.after
     while known & ~done:
-        if entry is not None and entry.match is not None:
+        if entry is not None and entry.operation is not None and entry.match is not None:
             after = entry.operation.after(state)
             if after is not None and (done | entry.bit, after) not in refuted:
                 if len(refuted) >= STATES_MAX:
@@ -140,7 +98,7 @@ def _timeline(operations: Sequence[Timed]) -> _Call:
         moments.append((operation.invoked, 0, place, call))
         moments.append((operation.returned, 1, place, back))
     moments.sort(key=lambda moment: moment[:3])
-    head = last = _Call(Operation("", 0, 0, None, None), 0)
+    head = last = _Call(None, 0)
     for *_, call in moments:
         last.after, call.before = call, last
         last = call

@@ -1,6 +1,6 @@
 """A deterministic simulation of a cluster under faults, for `quorum` or your state machine.
 
-    from quorum.testing.simulation import run
+    from tests.simulation.raft.world import run
 
     report = run(7, machine=Counter, command=lambda random: b"+%d" % random.randrange(9))
     assert not report.violations, report.violations[0]
@@ -9,8 +9,8 @@ Every message, disk write, crash and clock is simulated, in virtual time, from o
 seed reproduces the whole run. `python -m tests.simulation raft` sweeps seeds.
 """
 
-from quorum.testing.simulation.faults import Faults
-from quorum.testing.simulation.report import Finding, Report
-from quorum.testing.simulation.trial import run
+from tests.simulation.raft.world.faults import Faults
+from tests.simulation.raft.world.report import Finding, Report
+from tests.simulation.raft.world.trial import run
 
 __all__ = ["Faults", "Finding", "Report", "run"]
