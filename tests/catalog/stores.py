@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from catalog import STANDARD, Applied, Batch, Command, Content, Feature, Store, Transaction
+from catalog.extend import Batch, Content
+
+from catalog import STANDARD, Applied, Command, Feature, Store, Transaction
 from catalog.cluster.settings import AUTOPILOT_TABLE
 from catalog.config.autopilot import AutopilotConfigInForce
 from catalog.features.kv.commands import ReadKey

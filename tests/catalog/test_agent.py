@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 import trio
+from catalog.extend import ChangeKind
 
 from catalog import (
     AgentConfig,
     AgentFailed,
-    ChangeKind,
     Consistency,
     NoServers,
     NotRegistered,

@@ -10,30 +10,25 @@ import attrs
 import pytest
 import trio
 from attrs import frozen
+from catalog.extend import Answerer, Gauge, Part, Request, answers, request
 from trio.testing import assert_checkpoints
 
 from catalog import (
     AccessConfig,
     AgentConfig,
-    Answerer,
     ConfigError,
     Feature,
-    Gauge,
-    Part,
     ProtocolError,
-    Request,
     RunningNode,
     RunningServer,
     aio,
-    answers,
     blocking,
     connect_node,
     open_catalog,
     open_node,
-    request,
-    unpacked,
 )
 from catalog.cluster.requests import Metrics, Reload
+from catalog.rpc.codec import unpacked
 from catalog.testing import open_cluster
 
 

@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 import trio
+from catalog.extend import Request
 
-from catalog import Request
 from catalog.cluster.requests import Info
 from catalog.node.remote import WATCH_SECONDS, RemoteRegistry
 from catalog.rpc.errors import Unreachable

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from catalog import Command, Guard
+from catalog.extend import Guard
+
+from catalog import Command
 from catalog.features.acl.authorizer import CheckedCaller
 from catalog.features.acl.control import ServerGuard
 from catalog.features.acl.permissions import Permissions

@@ -11,8 +11,9 @@ from zlib import crc32
 import pytest
 import trio
 from attrs import Factory, define
+from catalog.extend import Write
 
-from catalog import Applied, Indeterminate, Refused, Store, Unavailable, Write
+from catalog import Applied, Indeterminate, Refused, Store, Unavailable
 from catalog.testing import simulate
 from examples.gpus import GPUS, WORKERS, Claim, Offer, Worker, Workers
 from quorum.core.messages import Entries

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from catalog.extend import Delta
 
-from catalog import Delta
 from catalog.errors import ProtocolError
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.services.checks import Status, TtlCheck

@@ -5,8 +5,8 @@ from __future__ import annotations
 from math import inf
 
 import pytest
+from catalog.extend import Access
 
-from catalog import Access
 from catalog.cluster.operator import (
     AddServer,
     Admission,

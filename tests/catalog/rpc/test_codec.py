@@ -8,10 +8,10 @@ from typing import Any, get_args
 import cbor2
 import pytest
 from attrs import frozen
+from catalog.extend import Delta, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog import Delta, RowChange
 from catalog.cluster.requests import Role
 from catalog.cluster.settings import SetAutopilotConfig
 from catalog.config.autopilot import AutopilotConfig

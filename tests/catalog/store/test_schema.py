@@ -9,9 +9,10 @@ from uuid import UUID
 
 import pytest
 from attrs import evolve, frozen
+from catalog.extend import Refusal
 
 import catalog
-from catalog import Command, ConfigError, Feature, ProtocolError, Query, Refusal, Store, Table
+from catalog import Command, ConfigError, Feature, ProtocolError, Query, Store, Table
 from catalog.store.write import encode
 from catalog.testing import open_cluster
 from tests.catalog.stores import write

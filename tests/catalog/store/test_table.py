@@ -7,23 +7,11 @@ from typing import Any, ClassVar
 
 import pytest
 from attrs import evolve, frozen, make_class
+from catalog.extend import Batch, ChangeKind, Refusal, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog import (
-    Batch,
-    ChangeKind,
-    Command,
-    ConfigError,
-    Feature,
-    Query,
-    Refusal,
-    Refuse,
-    RowChange,
-    Store,
-    Table,
-    Transaction,
-)
+from catalog import Command, ConfigError, Feature, Query, Refuse, Store, Table, Transaction
 from quorum import MachineFailed
 from tests.catalog.stores import tables_of, write
 

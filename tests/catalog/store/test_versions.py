@@ -8,20 +8,18 @@ import cbor2
 import pytest
 import trio
 from attrs import evolve, field, frozen
+from catalog.extend import Batch, Refusal, Write
 
 from catalog import (
     AgentFailed,
-    Batch,
     Command,
     Feature,
     ProtocolError,
     Query,
-    Refusal,
     Refused,
     StartError,
     Store,
     Table,
-    Write,
 )
 from catalog.rpc.codec import Encoded
 from catalog.store.versions import RaiseVersions

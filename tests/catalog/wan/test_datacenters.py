@@ -9,19 +9,10 @@ from typing import Any
 
 import pytest
 import trio
+from catalog.extend import MemberHealth
 
 import rumor
-from catalog import (
-    Agent,
-    AgentConfig,
-    MemberHealth,
-    NoPath,
-    Service,
-    StartError,
-    Unavailable,
-    View,
-    connect,
-)
+from catalog import Agent, AgentConfig, NoPath, Service, StartError, Unavailable, View, connect
 from catalog.cluster.requests import ChangeKeyring, JoinGossip, KeyAction
 from catalog.errors import NoServers
 from catalog.features.services.reconcile import SERVERS

@@ -7,19 +7,9 @@ import asyncio
 import pytest
 import trio
 from attrs import evolve, frozen
+from catalog.extend import ChangeKind, RowChange
 
-from catalog import (
-    AgentConfig,
-    ChangeKind,
-    Command,
-    Feature,
-    PermissionDenied,
-    RowChange,
-    Store,
-    Table,
-    aio,
-    blocking,
-)
+from catalog import AgentConfig, Command, Feature, PermissionDenied, Store, Table, aio, blocking
 from catalog.rpc.codec import dumps, loads
 from catalog.rpc.needs import READ, Caller, Need
 from catalog.store import changes

@@ -7,9 +7,10 @@ from random import Random
 
 import pytest
 import trio
+from catalog.extend import RowChange
 from trio.testing import wait_all_tasks_blocked
 
-from catalog import RowChange, Subscription
+from catalog import Subscription
 from catalog.errors import NoPath, NoServers
 from catalog.features.kv.subscription import KeySubscription
 from catalog.features.kv.table import KEY_TABLE

@@ -3,13 +3,12 @@
     async with open_node(config, ACL, GPUS) as node: ...
 
 The feature knows no other one. Requests, commands, queries and tables declare the permissions that
-they need (`catalog.Need`), and `authorizer` compares them with those of the sender's token.
+they need (`Need`), and `authorizer` compares them with those of the sender's token.
 `docs/access-control.md` explains tokens and rules.
 """
 
 from typing import Final, get_args
 
-from catalog import Feature
 from catalog.features.acl.control import AccessControl, ServerGuard
 from catalog.features.acl.requests import (
     AgentToken,
@@ -36,6 +35,7 @@ from catalog.features.acl.tables import (
     SetToken,
 )
 from catalog.features.acl.values import AccessRole, Identity, Policy, ResolvedToken, Token
+from catalog.node.feature import Feature
 
 ACL: Final[Feature] = Feature(
     "acl",

@@ -12,8 +12,11 @@ from typing import Final
 
 import trio
 
-from catalog import AccessConfig, CatalogError, SavedFile, answers
+from catalog.config.access import AccessConfig
+from catalog.config.saved_files import SavedFile
+from catalog.errors import CatalogError
 from catalog.features.acl.requests import AgentToken, SetAgentToken
+from catalog.rpc.request import answers
 
 log = logging.getLogger("catalog")
 

@@ -16,8 +16,11 @@ from logging.handlers import QueueListener, RotatingFileHandler
 from queue import Full, Queue
 from typing import Any, Final
 
-from catalog import AccessConfig, Need, Request, StartError
+from catalog.config.access import AccessConfig
+from catalog.errors import StartError
 from catalog.features.acl.resolver import Holder
+from catalog.rpc.needs import Need
+from catalog.rpc.request import Request
 
 log = logging.getLogger("catalog")
 

@@ -21,22 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
 
-from catalog import (
-    CALLER_ADDRESS,
-    READ,
-    WRITE,
-    Access,
-    Answerer,
-    Caller,
-    Handler,
-    Need,
-    PermissionDenied,
-    Push,
-    Request,
-    Streaming,
-    TokenNotFound,
-    evolve_unchecked,
-)
+from catalog.errors import PermissionDenied, TokenNotFound
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import Audit
 from catalog.features.acl.permissions import Permissions
@@ -45,9 +30,13 @@ from catalog.features.acl.resolver import NOT_FOUND, Holder, Resolver
 from catalog.features.acl.rules import Rule
 from catalog.features.acl.values import ANONYMOUS
 from catalog.limits import INTERVAL_SECONDS_MIN
+from catalog.rpc.needs import READ, WRITE, Access, Caller, Need
+from catalog.rpc.request import CALLER_ADDRESS, Answerer, Handler, Push, Request, Streaming
+from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
-    from catalog import RunningNode, RunningServer
+    from catalog.node.running import RunningNode
+    from catalog.node.server import RunningServer
 
 
 log = logging.getLogger("catalog")

@@ -11,19 +11,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
-from catalog import (
-    OPEN,
-    Answerer,
-    Caller,
-    CatalogError,
-    Consistency,
-    Guard,
-    Handler,
-    Handlers,
-    Request,
-    evolve_unchecked,
-    handlers_of,
-)
+from catalog.errors import CatalogError
 from catalog.features.acl.agent_tokens import AgentTokens
 from catalog.features.acl.audit import open_audit
 from catalog.features.acl.authorizer import Authorizer
@@ -39,9 +27,14 @@ from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.server import DEFAULTS, MANAGED, AccessServer, disabled
 from catalog.features.acl.tables import SetToken
 from catalog.features.acl.values import ANONYMOUS, Token
+from catalog.node.feature import Guard
+from catalog.rpc.needs import OPEN, Caller
+from catalog.rpc.request import Answerer, Consistency, Handler, Handlers, Request, handlers_of
+from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
-    from catalog import RunningNode, RunningServer
+    from catalog.node.running import RunningNode
+    from catalog.node.server import RunningServer
 
 
 class AccessControl(Guard):

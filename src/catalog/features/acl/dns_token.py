@@ -5,8 +5,10 @@ from __future__ import annotations
 import logging
 from typing import TypeVar
 
-from catalog import Registry, Request, Scoped, evolve_unchecked
 from catalog.features.acl.control import AccessControl
+from catalog.node.client import Registry, Scoped
+from catalog.rpc.request import Request
+from catalog.rpc.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 

@@ -20,8 +20,8 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog import Access, Need
 from catalog.features.acl.rules import NAMED, UNNAMED, Rule
+from catalog.rpc.needs import Access, Need
 
 PRECEDENCE: Final = (Access.DENY, Access.WRITE, Access.LIST, Access.READ)
 """Of several rules for the same name the one that comes first here wins."""

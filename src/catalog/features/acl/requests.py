@@ -12,25 +12,16 @@ from typing import TYPE_CHECKING, Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import (
-    OPEN,
-    READ,
-    WRITE,
-    Access,
-    Answerer,
-    Applied,
-    Need,
-    Query,
-    Request,
-    need,
-    request,
-)
 from catalog.features.acl.tables import AccessCommand, AccessTables
 from catalog.features.acl.values import AccessRole, Policy, ResolvedToken, Token
 from catalog.limits import check_name, check_optional_name, check_text
+from catalog.rpc.needs import OPEN, READ, WRITE, Access, Need, need
+from catalog.rpc.request import Answerer, Request, request
+from catalog.store.command import Applied
+from catalog.store.query import Query
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 QUESTIONS_MAX: Final = 64
 """Questions in one `Authorize`, as in Consul."""

@@ -18,15 +18,17 @@ import trio
 from attrs import Factory, define, frozen
 
 import quorum
-from catalog import Access, CatalogError, NoLeader, TokenNotFound, Unavailable
+from catalog.errors import CatalogError, NoLeader, TokenNotFound, Unavailable
 from catalog.features.acl.permissions import Permissions
 from catalog.features.acl.requests import ResolveToken
 from catalog.features.acl.saved_tokens import SavedTokens
 from catalog.features.acl.tables import ACCESS_TABLES, TOKEN_TABLE, AccessTables
 from catalog.features.acl.values import ANONYMOUS, ResolvedToken, Token
+from catalog.rpc.needs import Access
 
 if TYPE_CHECKING:
-    from catalog import RunningNode, RunningServer
+    from catalog.node.running import RunningNode
+    from catalog.node.server import RunningServer
 
 
 NOT_FOUND: Final = "ACL not found"

@@ -17,8 +17,8 @@ from typing import Final
 
 from attrs import frozen
 
-from catalog import Access
 from catalog.features.acl.hcl import Setting, read_settings
+from catalog.rpc.needs import Access
 
 NAMED: Final = ("agent", "event", "feature", "key", "node", "query", "service", "session")
 """Resources whose rules are about names, or about all names that begin with a prefix."""

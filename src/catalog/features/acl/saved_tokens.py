@@ -13,8 +13,10 @@ from typing import Final, TypeAlias
 
 import trio
 
-from catalog import ProtocolError, dumps, evolve_unchecked, loads
+from catalog.errors import ProtocolError
 from catalog.features.acl.values import ResolvedToken
+from catalog.rpc.codec import dumps, loads
+from catalog.rpc.unchecked import evolve_unchecked
 from quorumkit.durable_files import write_durably
 
 log = logging.getLogger("catalog")

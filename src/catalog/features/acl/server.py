@@ -17,17 +17,7 @@ from uuid import uuid4
 import trio
 
 import quorum
-from catalog import (
-    CALLER_ADDRESS,
-    Access,
-    AccessDisabled,
-    Applied,
-    Handler,
-    NoLeader,
-    PermissionDenied,
-    Request,
-    answers,
-)
+from catalog.errors import AccessDisabled, NoLeader, PermissionDenied
 from catalog.features.acl.requests import (
     Authorize,
     Bootstrap,
@@ -43,9 +33,12 @@ from catalog.features.acl.resolver import REFRESH_SECONDS, not_found, permission
 from catalog.features.acl.rules import NAMED, UNNAMED
 from catalog.features.acl.tables import TOKEN_TABLE, AccessTables, BootstrapAccess, DeleteToken
 from catalog.features.acl.values import ANONYMOUS, EVERYWHERE, ResolvedToken, Token
+from catalog.rpc.needs import Access
+from catalog.rpc.request import CALLER_ADDRESS, Handler, Request, answers
+from catalog.store.command import Applied
 
 if TYPE_CHECKING:
-    from catalog import RunningServer
+    from catalog.node.server import RunningServer
 
 
 log = logging.getLogger("catalog")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias, TypeVar
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import WRITE, Command, Need, Refusal, Refuse, Table, check_cas, evolve_unchecked
 from catalog.features.acl.values import (
     ANONYMOUS,
     BUILT_IN,
@@ -24,9 +23,13 @@ from catalog.features.acl.values import (
     Token,
 )
 from catalog.limits import check_index, check_name
+from catalog.rpc.needs import WRITE, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command, Refusal, Refuse, check_cas
+from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 Named = TypeVar("Named", Policy, AccessRole)

@@ -13,9 +13,10 @@ from uuid import UUID
 from attrs import Attribute, field, frozen
 from attrs.validators import in_, instance_of
 
-from catalog import HIDDEN, WRITE, Access, Caller, Need, evolve_unchecked
 from catalog.features.acl.rules import NAMED, UNNAMED, Rule, parse_rules
 from catalog.limits import check_name, check_names, check_text, clip, strings
+from catalog.rpc.needs import HIDDEN, WRITE, Access, Caller, Need
+from catalog.rpc.unchecked import evolve_unchecked
 
 EVERYWHERE: Final = "*"
 """Stands for all data centres in `ResolveToken.valid_in`."""

@@ -5,11 +5,11 @@ It needs the feature for services, which has the nodes.
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.coordinates.batches import CoordinateBatches, UpdateCoordinate
 from catalog.features.coordinates.table import COORDINATE_TABLE, Coordinates, SetCoordinates
 from catalog.features.coordinates.updates import CoordinateUpdates
 from catalog.features.coordinates.values import Coordinate
+from catalog.node.feature import Feature
 
 COORDINATES: Final[Feature] = Feature(
     "coordinates",

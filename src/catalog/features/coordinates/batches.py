@@ -12,13 +12,16 @@ from typing import TYPE_CHECKING, Final
 import trio
 from attrs import frozen
 
-from catalog import WRITE, Answerer, Busy, Part, Refused, Request, answers, need, request
+from catalog.errors import Busy, Refused
 from catalog.features.coordinates.table import COORDINATES_MAX, SetCoordinates
 from catalog.features.coordinates.values import Coordinate
+from catalog.node.feature import Part
+from catalog.rpc.needs import WRITE, need
+from catalog.rpc.request import Answerer, Request, answers, request
 from quorum import QuorumError
 
 if TYPE_CHECKING:
-    from catalog import RunningServer
+    from catalog.node.server import RunningServer
 
 
 log = logging.getLogger("catalog")

@@ -7,14 +7,18 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import field, frozen
 
-from catalog import FILTERED, WRITE, Command, Need, Query, Table, request
 from catalog.features.coordinates.values import Coordinate
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.limits import check_optional_name
+from catalog.rpc.needs import FILTERED, WRITE, Need
+from catalog.rpc.request import request
+from catalog.store.command import Command
+from catalog.store.query import Query
+from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 COORDINATES_MAX = 128

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog import CatalogError, Part
+from catalog.errors import CatalogError
 from catalog.features.coordinates.batches import UpdateCoordinate
 from catalog.features.coordinates.values import Coordinate
+from catalog.node.feature import Part
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
+    from catalog.node.running import RunningNode
 
 
 log = logging.getLogger("catalog")

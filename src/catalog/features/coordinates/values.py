@@ -8,8 +8,8 @@ from math import dist, inf
 from attrs import field, frozen
 
 import rumor.core.messages
-from catalog import Caller
 from catalog.limits import check_name, check_number, check_optional_name, each_of
+from catalog.rpc.needs import Caller
 
 COORDINATE_DIMENSIONS_MAX = 16
 check_numbers = each_of(check_number, COORDINATE_DIMENSIONS_MAX, "dimensions")

@@ -8,9 +8,9 @@ publisher it provides.
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.services.queries import GossipServices
+from catalog.node.feature import Feature
 
 GOSSIP_SERVICES: Final[Feature] = Feature(
     "gossip-services", requests=[GossipServices], on_agent=[GossipReplication]

@@ -9,10 +9,13 @@ from typing import Final
 import trio
 
 import rumor
-from catalog import AgentConfig, ProtocolError, dumps, evolve_unchecked
+from catalog.config.agent import AgentConfig
+from catalog.errors import ProtocolError
 from catalog.features.gossip_services.view import PREFIX, GossipView, NodeChecks, Published
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.values import GOSSIP, RAFT, CheckState, Service
+from catalog.rpc.codec import dumps
+from catalog.rpc.unchecked import evolve_unchecked
 
 log = logging.getLogger("catalog")
 

@@ -15,16 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from catalog import (
-    CatalogError,
-    Consistency,
-    Handler,
-    NoServers,
-    Reply,
-    Unavailable,
-    evolve_unchecked,
-    unpacked,
-)
+from catalog.errors import CatalogError, NoServers, Unavailable
 from catalog.features.gossip_services.results import FINDERS, union
 from catalog.features.gossip_services.view import (
     EVERYTHING,
@@ -42,9 +33,13 @@ from catalog.features.services.queries import (
     Services,
 )
 from catalog.features.services.values import GOSSIP, RAFT, View
+from catalog.rpc.codec import unpacked
+from catalog.rpc.request import Consistency, Handler
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import Reply
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
+    from catalog.node.running import RunningNode
 
 READS: Final = (*FINDERS, GossipServices)
 

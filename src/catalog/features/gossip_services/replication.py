@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from catalog import Handler, Request
 from catalog.features.gossip_services.publisher import RecordPublisher
 from catalog.features.gossip_services.reads import READS, MergedReads
 from catalog.features.gossip_services.view import GossipView
 from catalog.features.local.registrar import Publishing
 from catalog.features.local.registrations import LocalState
+from catalog.rpc.request import Handler, Request
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
+    from catalog.node.running import RunningNode
 
 
 class GossipReplication(Publishing):

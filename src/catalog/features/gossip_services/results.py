@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
-from catalog import evolve_unchecked
 from catalog.features.gossip_services.view import GossipView
 from catalog.features.services.queries import Checks, GetNode, Lookup, Nodes, ServiceQuery, Services
 from catalog.features.services.table import has_meta, tags_of
 from catalog.features.services.values import Instance, NodeCheck, NodeView, View
+from catalog.rpc.unchecked import evolve_unchecked
 
 Tags: TypeAlias = dict[str, tuple[str, ...]]
 

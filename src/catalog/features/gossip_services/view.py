@@ -22,12 +22,14 @@ import trio
 from attrs import frozen
 
 import rumor
-from catalog import AgentConfig, evolve_unchecked, loads
+from catalog.config.agent import AgentConfig
 from catalog.features.services.reconcile import ALIVE, SERVERS, node_of
 from catalog.features.services.values import GOSSIP, CheckState, Instance, Node, NodeView, Service
+from catalog.rpc.codec import loads
+from catalog.rpc.unchecked import evolve_unchecked
 
 if TYPE_CHECKING:
-    from catalog import KnownAgents
+    from catalog.cluster.members import KnownAgents
 
 
 log = logging.getLogger("catalog")

@@ -5,7 +5,6 @@ It needs the feature for sessions.
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.kv.commands import (
     Acquire,
     DeleteKey,
@@ -21,6 +20,7 @@ from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.queries import Get, IsDelayed, Items, Keys
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import FencingToken, KeyChange, KeyValue
+from catalog.node.feature import Feature
 
 KV: Final[Feature] = Feature(
     "kv",

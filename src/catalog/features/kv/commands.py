@@ -14,15 +14,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from attrs import Attribute, field, frozen
 
-from catalog import READ, WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
 from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue, check_flags, check_key, check_value
 from catalog.features.sessions.table import require_session
 from catalog.limits import check_index, check_name, check_text
+from catalog.rpc.needs import READ, WRITE, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command, Refusal, Refuse, check_cas
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 # The codes of refusals.
 UNKNOWN_KEY: Final = "unknown key"

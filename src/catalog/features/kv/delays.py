@@ -12,13 +12,13 @@ from collections.abc import Iterable
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from catalog import BaseTable, Content
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.sessions.table import SESSION_TABLE
 from catalog.features.sessions.values import Behaviour, Session
+from catalog.store.content import BaseTable, Content
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 class LockDelays(Content[int]):

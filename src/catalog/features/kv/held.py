@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, TypeVar
 
-from catalog import CatalogError, Indeterminate, NoServers, SessionLost
+from catalog.errors import CatalogError, Indeterminate, NoServers, SessionLost
 from catalog.features.kv.locks import Held, Lease, LiveSession
 from catalog.features.kv.values import FencingToken
 from quorumkit.bridge.callers import C, Facade

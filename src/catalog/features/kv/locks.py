@@ -32,21 +32,8 @@ from typing import Any, Final
 import trio
 from attrs import evolve, frozen
 
-from catalog import (
-    Applied,
-    Ask,
-    CatalogError,
-    Consistency,
-    Indeterminate,
-    Query,
-    Refusal,
-    Refused,
-    SessionLost,
-    Transaction,
-    Unavailable,
-    Write,
-)
 from catalog.cluster.requests import Info
+from catalog.errors import CatalogError, Indeterminate, Refused, SessionLost, Unavailable
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
     LOCKED,
@@ -66,6 +53,11 @@ from catalog.features.sessions.table import (
     RenewSession,
 )
 from catalog.features.sessions.values import Session
+from catalog.rpc.request import Ask, Consistency
+from catalog.store.command import Applied, Refusal
+from catalog.store.query import Query
+from catalog.store.transactions import Transaction
+from catalog.store.write import Write
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
 

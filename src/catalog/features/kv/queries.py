@@ -6,14 +6,16 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from catalog import FILTERED, READ, WRITE, Query, need, request
 from catalog.features.kv.delays import LOCK_DELAYS
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.kv.values import KeyValue, check_key
 from catalog.limits import check_text
+from catalog.rpc.needs import FILTERED, READ, WRITE, need
+from catalog.rpc.request import request
+from catalog.store.query import Query
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 @request(needs=need("key", READ, "key"))

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from catalog import BaseSubscription, ChangeKind, RowChange
 from catalog.features.kv.values import KeyChange, KeyValue
+from catalog.store.changes import ChangeKind, RowChange
+from catalog.watch.subscriptions import BaseSubscription
 
 
 class KeySubscription(BaseSubscription[KeyValue, tuple[KeyValue, ...], KeyChange]):

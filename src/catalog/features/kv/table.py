@@ -24,12 +24,25 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from attrs import frozen
 
-from catalog import READ, BaseTable, ChangeKind, Content, Need, RowChange, evolve_unchecked
 from catalog.features.kv.values import KeyValue
-from catalog.store.content import KEY, PREFIX, Edit, Group, Groups, in_parts, net_changes, rebased
+from catalog.rpc.needs import READ, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.changes import ChangeKind, RowChange
+from catalog.store.content import (
+    KEY,
+    PREFIX,
+    BaseTable,
+    Content,
+    Edit,
+    Group,
+    Groups,
+    in_parts,
+    net_changes,
+    rebased,
+)
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 TOMBSTONES_MAX = 4096
 """The number of tombstones. More of them mean fewer answers without news, and slower lists."""

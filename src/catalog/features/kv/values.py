@@ -9,8 +9,8 @@ from typing import Any
 
 from attrs import Attribute, frozen
 
-from catalog import Caller
 from catalog.limits import integer_range
+from catalog.rpc.needs import Caller
 
 KEY_CHARS_MAX = 1024
 VALUE_BYTES_MAX = 512 * 1024

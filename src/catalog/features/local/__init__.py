@@ -5,7 +5,6 @@ It needs the feature for services, to whose table it writes the registrations.
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.local.registrar import Registrar
 from catalog.features.local.requests import (
     Deregister,
@@ -22,6 +21,7 @@ from catalog.features.local.requests import (
     RegisterLocalCheck,
     Report,
 )
+from catalog.node.feature import Feature
 
 LOCAL: Final[Feature] = Feature(
     "local",

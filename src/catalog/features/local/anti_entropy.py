@@ -19,8 +19,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 from attrs import evolve
 
-from catalog import (
-    Ask,
+from catalog.errors import (
     CatalogError,
     NoLeader,
     NoServers,
@@ -28,8 +27,6 @@ from catalog import (
     PermissionDenied,
     ProtocolError,
     Refused,
-    Reply,
-    answers,
 )
 from catalog.features.local.difference import Change, Stored, difference, stored_after, stored_of
 from catalog.features.local.group_commit import GroupCommit
@@ -57,9 +54,11 @@ from catalog.features.services.checks import Status, TtlCheck
 from catalog.features.services.limits import is_host_name
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import Node, NodeView, Service
+from catalog.rpc.request import Ask, answers
+from catalog.store.query import Reply
 
 if TYPE_CHECKING:
-    from catalog import KnownAgents
+    from catalog.cluster.members import KnownAgents
 
 
 log = logging.getLogger("catalog")

@@ -5,18 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 
-from catalog import (
-    BATCH_COMMANDS_MAX,
-    Applied,
-    Ask,
-    Batch,
-    CatalogError,
-    PermissionDenied,
-    ProtocolError,
-    Refused,
-    Write,
-)
+from catalog.errors import CatalogError, PermissionDenied, ProtocolError, Refused
 from catalog.features.local.difference import Change
+from catalog.rpc.request import Ask
+from catalog.store.command import Applied
+from catalog.store.transactions import BATCH_COMMANDS_MAX, Batch
+from catalog.store.write import Write
 
 
 async def write_batches(

@@ -18,20 +18,14 @@ from typing import Any, Final, TypeAlias
 import trio
 from attrs import define, evolve
 
-from catalog import (
-    Ask,
-    CatalogError,
-    Direct,
-    Multiplexer,
-    PermissionDenied,
-    Reply,
-    Request,
-    Unavailable,
-)
+from catalog.errors import CatalogError, PermissionDenied, Unavailable
 from catalog.features.services.mixed import GossipNames, MixedSubscription
 from catalog.features.services.queries import Lookup
 from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import View
+from catalog.rpc.request import Ask, Request
+from catalog.store.query import Reply
+from catalog.watch.multiplexer import Direct, Multiplexer
 from quorumkit.nursery import background_task
 
 Key: TypeAlias = tuple[str, str, str]

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from catalog import CatalogError, NotRegistered
+from catalog.errors import CatalogError, NotRegistered
 from catalog.features.local import probes
 from catalog.features.local.anti_entropy import AntiEntropy
 from catalog.features.local.probes import PROBES, Result

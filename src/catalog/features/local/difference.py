@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 from attrs import frozen
 
-from catalog import Command, Role, evolve_unchecked
+from catalog.cluster.requests import Role
 from catalog.features.local.registrations import NODE, LocalState, Registration
 from catalog.features.services.commands import (
     DeregisterCheck,
@@ -29,6 +29,8 @@ from catalog.features.services.commands import (
 )
 from catalog.features.services.reconcile import ALIVE, SERVERS
 from catalog.features.services.values import CheckState, NodeView, Service
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command
 
 
 @frozen

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from catalog import Unavailable
+from catalog.errors import Unavailable
 
 PAUSE_SECONDS_MAX: Final = 0.01
 """The longest pause after a write. A pause also never lasts longer than that write did."""

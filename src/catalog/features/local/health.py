@@ -13,10 +13,10 @@ from math import inf
 
 from attrs import define, field
 
-from catalog import evolve_unchecked
 from catalog.features.services.checks import Check, Probe, Status, TtlCheck
 from catalog.features.services.values import CheckState
 from catalog.limits import clip
+from catalog.rpc.unchecked import evolve_unchecked
 
 REMINDER_SECONDS = 30.0
 """The shortest time between two log lines about a check whose status has not changed."""

@@ -17,14 +17,14 @@ from uuid import uuid4
 
 import trio
 
-from catalog import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
+from catalog.errors import CatalogError, Indeterminate, NotRegistered, PermissionDenied, Unavailable
 from catalog.features.local.requests import Deregister, Hold, Register
 from catalog.features.services.values import Service
 from quorumkit.backoff import pauses
 from quorumkit.nursery import background_task
 
 if TYPE_CHECKING:
-    from catalog import Registry
+    from catalog.node.client import Registry
 
 log = logging.getLogger("catalog")
 

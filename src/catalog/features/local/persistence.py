@@ -23,9 +23,12 @@ from typing import Final, TypeVar
 
 from attrs import field, frozen
 
-from catalog import AgentConfig, ProtocolError, StartError, dumps, loads, read_saved
+from catalog.config.agent import AgentConfig
+from catalog.config.saved_files import read_saved
+from catalog.errors import ProtocolError, StartError
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.values import Service
+from catalog.rpc.codec import dumps, loads
 from quorumkit.durable_files import write_durably
 from quorumkit.versions import check_header
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import trio
 
-from catalog import ConfigError
+from catalog.errors import ConfigError
 from catalog.features.services.checks import (
     GrpcCheck,
     HttpCheck,

@@ -12,17 +12,8 @@ from typing import TYPE_CHECKING, Any
 import trio
 from attrs import evolve
 
-from catalog import (
-    CatalogError,
-    Gauge,
-    Handler,
-    Handlers,
-    Part,
-    PermissionDenied,
-    Request,
-    handlers_of,
-)
 from catalog.cluster.requests import AgentDetails, AgentInfo, Info, InspectAgent, InspectCluster
+from catalog.errors import CatalogError, PermissionDenied
 from catalog.features.local.anti_entropy import AntiEntropy, Publisher
 from catalog.features.local.cached import LookupCache
 from catalog.features.local.checks import CheckRunner
@@ -32,9 +23,12 @@ from catalog.features.local.requests import Deregister, Registrations
 from catalog.features.services.checks import Status
 from catalog.features.services.queries import Lookup
 from catalog.features.services.reconcile import RESTORED, node_of
+from catalog.node.feature import Part
+from catalog.node.statistics import Gauge
+from catalog.rpc.request import Handler, Handlers, Request, handlers_of
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
+    from catalog.node.running import RunningNode
 
 
 log = logging.getLogger("catalog")

@@ -16,13 +16,15 @@ from math import inf
 
 from attrs import Factory, define, evolve
 
-from catalog import NotRegistered, Role, evolve_unchecked
+from catalog.cluster.requests import Role
+from catalog.errors import NotRegistered
 from catalog.features.local.health import CheckRun
 from catalog.features.local.persistence import CheckResult, SavedCheck, SavedRegistrations
 from catalog.features.local.requests import LocalCheck, Register
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status, TtlCheck
 from catalog.features.services.reconcile import SERVERS
 from catalog.features.services.values import GOSSIP, CheckState, Node, Service
+from catalog.rpc.unchecked import evolve_unchecked
 from quorumkit.deadlines import Deadlines
 
 log = logging.getLogger("catalog")

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import FILTERED, READ, WRITE, Answerer, Caller, Need, Part, Request, request
 from catalog.features.services.checks import Check, Status
 from catalog.features.services.commands import needs_to_change
 from catalog.features.services.credentials import public_check
@@ -22,10 +21,13 @@ from catalog.limits import (
     clip,
     seconds,
 )
+from catalog.node.feature import Part
+from catalog.rpc.needs import FILTERED, READ, WRITE, Caller, Need
+from catalog.rpc.request import Answerer, Request, request
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
     from catalog.features.local.registrations import LocalState
+    from catalog.node.running import RunningNode
 
 
 class Registrations(Part):

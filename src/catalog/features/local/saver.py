@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import trio
 
-from catalog import CatalogError, ProtocolError
+from catalog.errors import CatalogError, ProtocolError
 from catalog.features.local.persistence import SAVE_SECONDS, RegistrationFiles
 from catalog.features.local.registrations import LocalState
 

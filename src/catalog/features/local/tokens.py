@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from catalog import Ask, CatalogError, PermissionDenied, Reply, Request, TokenNotFound
+from catalog.errors import CatalogError, PermissionDenied, TokenNotFound
 from catalog.features.local.batch_writes import write_batches
 from catalog.features.local.difference import Change
 from catalog.features.local.registrations import NODE, LocalState
@@ -24,6 +24,8 @@ from catalog.features.services.checks import Status
 from catalog.features.services.commands import DeregisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import RAFT, NodeView
+from catalog.rpc.request import Ask, Request
+from catalog.store.query import Reply
 
 log = logging.getLogger("catalog")
 

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.services.checks import (
     AliasCheck,
     Check,
@@ -44,6 +43,7 @@ from catalog.features.services.values import (
     View,
     Weights,
 )
+from catalog.node.feature import Feature
 
 SERVICES: Final[Feature] = Feature(
     "services",

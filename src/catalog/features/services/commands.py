@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from attrs import Attribute, field, fields, frozen
 from attrs.validators import instance_of
 
-from catalog import WRITE, Command, Need, Refusal, Refuse, check_cas, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Check, Status
 from catalog.features.services.limits import check_extensions
 from catalog.features.services.records import NODE, NodeRecord
@@ -28,10 +27,13 @@ from catalog.features.services.values import (
     Service,
 )
 from catalog.limits import Validator, check_index, check_name, check_optional_name, check_text, clip
+from catalog.rpc.needs import WRITE, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command, Refusal, Refuse, check_cas
 from catalog.store.content import written
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 UNKNOWN_NODE: Final = "unknown node"
 UNKNOWN_SERVICE: Final = "unknown service"

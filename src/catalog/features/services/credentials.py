@@ -10,8 +10,8 @@ from typing import Final
 
 from attrs import evolve
 
-from catalog import evolve_unchecked
 from catalog.features.services.checks import Check, HttpCheck, ScriptCheck
+from catalog.rpc.unchecked import evolve_unchecked
 
 _USER: Final = re.compile(r"^([^/]*//)[^/?#]*@")
 

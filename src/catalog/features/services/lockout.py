@@ -8,12 +8,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from catalog import Consistency, Handler, Part, Request
 from catalog.cluster.requests import ChangeKeyring, refuse_lockout
 from catalog.features.services.queries import Nodes
+from catalog.node.feature import Part
+from catalog.rpc.request import Consistency, Handler, Request
 
 if TYPE_CHECKING:
-    from catalog import RunningNode
+    from catalog.node.running import RunningNode
 
 
 class LockoutCheck(Part):

@@ -16,10 +16,13 @@ from typing import Final
 import trio
 from attrs import evolve
 
-from catalog import Ask, CatalogError, Consistency, Reply, Transport, Unavailable
+from catalog.errors import CatalogError, Unavailable
 from catalog.features.services.queries import GossipServices, Lookup, answer_of
 from catalog.features.services.subscription import Subscription
 from catalog.features.services.values import GOSSIP, RAFT, View
+from catalog.rpc.request import Ask, Consistency
+from catalog.store.query import Reply
+from catalog.watch.multiplexer import Transport
 
 LOOKUP_SECONDS: Final = 5.0
 """The longest wait of a blocking lookup; its result shows that there is contact."""

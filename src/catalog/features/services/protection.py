@@ -27,11 +27,12 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from catalog import Command, MemberHealth
+from catalog.cluster.requests import MemberHealth
 from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Status
 from catalog.features.services.commands import DeregisterNode, SetNodeHealth
 from catalog.features.services.reconcile import FAILED, MemberView
 from catalog.features.services.values import CheckState, NodeView
+from catalog.store.command import Command
 
 KEPT: Final = CheckState(GOSSIP_CHECK, Status.PASSING, KEPT_OUTPUT)
 """The health of a node that is failed and stays in use."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from attrs import field, frozen
 from attrs.validators import in_, instance_of, optional
 
-from catalog import FILTERED, Answerer, PermissionDenied, Query, Reply, evolve_unchecked, request
+from catalog.errors import PermissionDenied
 from catalog.features.services.checks import Status
 from catalog.features.services.table import NODES, SERVICE_TABLE, has_meta
 from catalog.features.services.values import (
@@ -22,9 +22,13 @@ from catalog.features.services.values import (
     View,
 )
 from catalog.limits import check_name, check_optional_name, mapping_field, seconds
+from catalog.rpc.needs import FILTERED
+from catalog.rpc.request import Answerer, request
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import Query, Reply
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 OnNode = TypeVar("OnNode", Instance, NodeView, NodeCheck)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, assert_never
 
 from attrs import evolve, frozen
 
-from catalog import Command, MemberHealth, Role
+from catalog.cluster.requests import MemberHealth, Role
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.commands import (
     DeregisterNode,
@@ -30,9 +30,10 @@ from catalog.features.services.commands import (
     SetNodeHealth,
 )
 from catalog.features.services.values import CheckState, Node, NodeView, Service
+from catalog.store.command import Command
 
 if TYPE_CHECKING:
-    from catalog import KnownAgent
+    from catalog.cluster.metadata import KnownAgent
 
 
 ALIVE = CheckState(GOSSIP_CHECK, Status.PASSING, "Agent alive and reachable")

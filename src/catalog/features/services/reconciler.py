@@ -13,15 +13,17 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 import rumor
-from catalog import Command, Part, batches
 from catalog.features.services.commands import DeregisterNode
 from catalog.features.services.protection import EvictionGuard
 from catalog.features.services.reconcile import RESTORED, SERVERS, MemberView, node_of, reconcile
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import NodeView
+from catalog.node.feature import Part
+from catalog.store.command import Command
+from catalog.store.transactions import batches
 
 if TYPE_CHECKING:
-    from catalog import RunningServer
+    from catalog.node.server import RunningServer
 
 
 log = logging.getLogger("catalog")

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 
 from attrs import Factory, define, field, frozen
 
-from catalog import evolve_unchecked
 from catalog.features.services.spellings import Spellings
 from catalog.features.services.values import CheckState, Instance, NodeCheck, NodeView, Service
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.store.content import Group
 
 NODE = ""

@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from attrs import Factory, define
 
-from catalog import evolve_unchecked
 from catalog.features.services.records import InstanceRow, NodeRecord
 from catalog.features.services.values import CheckState, Instance, NodeView, Service
+from catalog.rpc.unchecked import evolve_unchecked
 
 SHARED_MAX: Final = 65_536
 """The number of different values that are remembered."""

@@ -6,9 +6,12 @@ from collections.abc import Iterable
 from random import Random
 from typing import Final
 
-from catalog import BaseSubscription, Delta, RowChange, Transport
 from catalog.features.services.table import BY_SERVICE, SERVICE_TABLE
 from catalog.features.services.values import Change, Instance, View
+from catalog.store.changes import RowChange
+from catalog.watch.feed import Delta
+from catalog.watch.multiplexer import Transport
+from catalog.watch.subscriptions import BaseSubscription
 
 VIEWS_MAX: Final = 64
 """Results of `lookup` that are kept until the next change."""

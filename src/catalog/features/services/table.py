@@ -17,7 +17,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from catalog import READ, BaseTable, ChangeKind, Content, Need, RowChange, evolve_unchecked
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.records import (
     NODE,
@@ -38,11 +37,23 @@ from catalog.features.services.values import (
     Service,
     View,
 )
-from catalog.store.changes import ChangeLog
-from catalog.store.content import ALL, Edit, Group, Indexes, Topic, net_changes, rebased
+from catalog.rpc.needs import READ, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.changes import ChangeKind, ChangeLog, RowChange
+from catalog.store.content import (
+    ALL,
+    BaseTable,
+    Content,
+    Edit,
+    Group,
+    Indexes,
+    Topic,
+    net_changes,
+    rebased,
+)
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 BY_SERVICE: Final = "service"
 """The index of instances by the name of their service."""

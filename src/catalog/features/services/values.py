@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from attrs import Attribute, Factory, field, frozen
 from attrs.validators import deep_mapping, instance_of
 
-from catalog import WRITE, Caller, ChangeKind, Need, Role, evolve_unchecked
+from catalog.cluster.requests import Role
 from catalog.features.services.checks import GOSSIP_CHECK, KEPT_OUTPUT, Check, Status, worst
 from catalog.features.services.credentials import public_check
 from catalog.features.services.limits import (
@@ -29,6 +29,9 @@ from catalog.features.services.limits import (
     check_weight,
 )
 from catalog.limits import check_name, check_optional_name, frozen_mapping, mapping_field, strings
+from catalog.rpc.needs import WRITE, Caller, Need
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.changes import ChangeKind
 
 
 def _checks(value: Iterable[Check]) -> tuple[Check, ...]:

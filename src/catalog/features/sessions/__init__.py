@@ -5,7 +5,6 @@ It needs the feature for services, which has the nodes and the checks.
 
 from typing import Final
 
-from catalog import Feature
 from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import (
     SESSION_TABLE,
@@ -17,6 +16,7 @@ from catalog.features.sessions.table import (
     Sessions,
 )
 from catalog.features.sessions.values import Behaviour, Session
+from catalog.node.feature import Feature
 
 SESSIONS: Final[Feature] = Feature(
     "sessions",

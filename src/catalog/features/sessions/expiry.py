@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from catalog import Part, answers, batches
 from catalog.features.sessions.leases import SessionClock
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession, RenewSession
 from catalog.features.sessions.values import Session
+from catalog.node.feature import Part
+from catalog.rpc.request import answers
+from catalog.store.transactions import batches
 
 if TYPE_CHECKING:
-    from catalog import RunningServer
+    from catalog.node.server import RunningServer
 
 
 log = logging.getLogger("catalog")

@@ -13,20 +13,6 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import (
-    FILTERED,
-    WRITE,
-    Answerer,
-    Command,
-    Need,
-    Query,
-    Refusal,
-    Refuse,
-    Request,
-    Table,
-    evolve_unchecked,
-    request,
-)
 from catalog.features.services.checks import Status
 from catalog.features.services.commands import require_node, unknown_check
 from catalog.features.services.records import own_checks
@@ -34,9 +20,15 @@ from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.values import Session
 from catalog.limits import check_name, check_optional_name
+from catalog.rpc.needs import FILTERED, WRITE, Need
+from catalog.rpc.request import Answerer, Request, request
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.command import Command, Refusal, Refuse
+from catalog.store.query import Query
+from catalog.store.table import Table
 
 if TYPE_CHECKING:
-    from catalog import Store
+    from catalog.store.store import Store
 
 
 UNKNOWN_SESSION: Final = "unknown session"

@@ -12,7 +12,6 @@ import enum
 from attrs import field, frozen
 from attrs.validators import instance_of
 
-from catalog import Caller
 from catalog.features.services.checks import GOSSIP_CHECK
 from catalog.limits import (
     INTERVAL_SECONDS_MIN,
@@ -24,6 +23,7 @@ from catalog.limits import (
     seconds,
     strings,
 )
+from catalog.rpc.needs import Caller
 
 LOCK_DELAY_SECONDS_MAX = 60.0
 """The longest lock-delay; as in Consul."""

@@ -8,8 +8,9 @@ from uuid import uuid4
 
 import pytest
 import trio
+from catalog.extend import Access
 
-from catalog import Access, connect
+from catalog import connect
 from catalog.cluster.requests import ChangeKeyring, Members
 from catalog.config.access import AccessConfig
 from catalog.errors import AccessDisabled, PermissionDenied, ProtocolError, TokenNotFound

@@ -12,28 +12,21 @@ from uuid import uuid4
 import pytest
 import trio
 from attrs import evolve, frozen
+from catalog.extend import READ, WRITE, Answerer, Need, Part, Request, answers, request
 
 from catalog import (
-    READ,
-    WRITE,
     AccessConfig,
     AgentConfig,
-    Answerer,
     Command,
     ConfigError,
     Feature,
-    Need,
-    Part,
     PermissionDenied,
     Query,
     Refused,
-    Request,
     Store,
     Table,
     Transaction,
-    answers,
     open_node,
-    request,
 )
 from catalog.features.acl import ACL, ChangeAccess, Policy, SetPolicy, SetToken, Token
 from catalog.features.services.queries import Nodes

@@ -13,9 +13,10 @@ import httpx
 import pytest
 import trio
 from attrs import evolve
+from catalog.extend import Write
 from dns.rcode import Rcode
 
-from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck, Write
+from catalog import STANDARD, AccessConfig, PermissionDenied, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.errors import TokenNotFound, Unavailable
 from catalog.features.acl import resolver, server

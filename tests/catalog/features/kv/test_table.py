@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from catalog.extend import ChangeKind, RowChange
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from catalog import ChangeKind, Node, RowChange
+from catalog import Node
 from catalog.features.kv.commands import Acquire, DeleteKey, PutKey
 from catalog.features.kv.table import KEY_TABLE, TOMBSTONE_MS, TOMBSTONES_MAX, KeyTable, Tombstone
 from catalog.features.kv.values import KeyValue

@@ -14,8 +14,9 @@ from urllib.parse import quote
 
 import httpx
 from attrs import frozen
+from catalog.extend import Request, Write
 
-from catalog import Applied, Command, Query, Request, Transaction, Write, evolve_unchecked
+from catalog import Applied, Command, Query, Transaction
 from catalog.features.acl.requests import ChangeAccess, Policies, Roles, Tokens
 from catalog.features.acl.tables import SetPolicy, SetRole, SetToken
 from catalog.features.acl.values import BUILT_IN, MANAGEMENT_ID, AccessRole, Policy, Token
@@ -24,6 +25,7 @@ from catalog.features.kv.queries import Get
 from catalog.features.services.commands import RegisterCheck, RegisterNode, RegisterService
 from catalog.features.services.queries import GetNode
 from catalog.features.services.values import NodeView
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.exit_status import USAGE, Failure, sentence
 from catalog_agent.features.queries.requests import GetQuery
 from catalog_agent.features.queries.table import SetQuery

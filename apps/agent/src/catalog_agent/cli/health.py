@@ -11,6 +11,7 @@ import catalog
 from catalog.cluster.operator import Health, HealthReport, ServerHealth
 from catalog.cluster.requests import Info
 from catalog.config import SERVERS_MAX
+from catalog.extend import Role
 from catalog_agent.cli.connection import ANYWHERE, Anywhere
 from catalog_agent.cli.output import Table, yes_or_no
 from catalog_agent.cli.parameters import Index, Seconds, Stale, consistency
@@ -71,7 +72,7 @@ async def _check(via: Anywhere, request: Health, tolerance: int | None) -> tuple
         info = await client.ask(Info())
         report = await client.ask(request)
     problem = problem_of(report, tolerance)
-    if info.agent is catalog.Role.SERVER and info.name not in [one.name for one in report.servers]:
+    if info.agent is Role.SERVER and info.name not in [one.name for one in report.servers]:
         problem = problem or f"{info.name} has not joined yet"
     return report, problem
 

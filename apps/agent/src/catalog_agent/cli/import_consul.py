@@ -18,6 +18,7 @@ from cyclopts import Parameter
 import catalog
 from catalog.cluster.requests import Info
 from catalog.errors import AccessDisabled
+from catalog.extend import Refusal
 from catalog_agent.cli.connection import LOCAL, Local
 from catalog_agent.cli.output import Table
 from catalog_agent.exit_status import DONE, FAILED, Failure, sentence
@@ -110,7 +111,7 @@ class Copy:
         """Write an item and verify it; return whether the registry has it now."""
         for request in item.writes:
             applied = await self._client.ask(request)
-            if item.kind == "tokens" and applied.refusal == catalog.Refusal.ID_TAKEN:
+            if item.kind == "tokens" and applied.refusal == Refusal.ID_TAKEN:
                 self._consul.omit(item.kind, item.name, "another token here has the same secret")
                 return False
             applied.result()

@@ -29,9 +29,12 @@ with from_extra("dns"):
     from dns.rcode import Rcode
     from dns.rdatatype import RdataType
 
-from catalog import CALLER_ADDRESS, Catalog, take_turn
+from catalog.extend import take_turn
+
+from catalog import Catalog
 from catalog.config.addresses import parse_address
 from catalog.errors import CatalogError, StartError, Unavailable
+from catalog.rpc.request import CALLER_ADDRESS
 from catalog_agent.dns.cache import Cache
 from catalog_agent.dns.datagrams import DatagramSocket, Query
 from catalog_agent.dns.names import (

@@ -14,8 +14,9 @@ from urllib.parse import parse_qs
 
 import trio
 from attrs import evolve
+from catalog.extend import take_turn
 
-from catalog import Catalog, take_turn
+from catalog import Catalog
 from catalog.errors import CatalogError
 from catalog_agent.http import (
     acl_policies,

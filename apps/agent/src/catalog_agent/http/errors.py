@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from catalog import Refusal
+from catalog.extend import Refusal
+
 from catalog.errors import (
     AccessDisabled,
     Busy,

@@ -17,8 +17,8 @@ from typing import Final
 
 import trio
 
-from catalog import CALLER_ADDRESS
 from catalog.config.agent import is_loopback
+from catalog.rpc.request import CALLER_ADDRESS
 from catalog_agent.http.errors import HttpError
 from catalog_agent.http.rate_limits import (
     HEARTBEATS,

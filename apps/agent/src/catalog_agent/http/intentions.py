@@ -11,7 +11,8 @@ from typing import Final
 from urllib.parse import quote, unquote
 from uuid import NAMESPACE_URL, uuid5
 
-from catalog import Refusal
+from catalog.extend import Refusal
+
 from catalog.features.kv.commands import DeleteKey, PutKey
 from catalog.features.kv.queries import Get, Items
 from catalog.features.kv.values import KeyValue

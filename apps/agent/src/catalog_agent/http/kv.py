@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from catalog import Command, Refusal
+from catalog.extend import Refusal
+
+from catalog import Command
 from catalog.errors import Refused
 from catalog.features.kv.commands import (
     LOCK_DELAYED,

@@ -6,7 +6,9 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from catalog import Consistency, Refusal
+from catalog.extend import Refusal
+
+from catalog import Consistency
 from catalog.cluster.operator import (
     GetAutopilotConfig,
     Health,

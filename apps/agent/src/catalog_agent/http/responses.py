@@ -9,8 +9,8 @@ from typing import Any, Final, TypeAlias
 
 import trio
 from attrs import Factory, define, field
+from catalog.extend import take_turn
 
-from catalog import take_turn
 from catalog_agent.http.errors import HttpError
 from quorumkit.extras import from_extra
 

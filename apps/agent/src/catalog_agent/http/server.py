@@ -17,10 +17,10 @@ from typing import Final
 
 import trio
 
-from catalog import CALLER_ADDRESS
 from catalog.config import UNIX
 from catalog.config.addresses import parse_address
 from catalog.errors import StartError
+from catalog.rpc.request import CALLER_ADDRESS
 from catalog_agent.http.connection import Connection, DirectStream
 from catalog_agent.http.guard import Guard
 from catalog_agent.http.responses import ASGIApp

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from catalog import BATCH_COMMANDS_MAX, Applied, Command, Transaction
+from catalog import Applied, Command, Transaction
 from catalog.features.kv.commands import (
     LOCK_DELAYED,
     UNKNOWN_KEY,
@@ -42,6 +42,7 @@ from catalog.features.services.commands import (
 from catalog.features.services.queries import Nodes
 from catalog.features.services.values import Instance, NodeCheck
 from catalog.features.sessions.table import DestroySession
+from catalog.store.transactions import BATCH_COMMANDS_MAX
 from catalog_agent.http import field_names, to_json
 from catalog_agent.http.bodies import Fields, read_list
 from catalog_agent.http.endpoint import Call

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import trio
+from catalog.extend import MemberHealth
 
-from catalog import STANDARD, MemberHealth, Service, Status, TtlCheck
+from catalog import STANDARD, Service, Status, TtlCheck
 from catalog.api import ScopedCatalog
 from catalog.testing import open_cluster
 from catalog_agent.cli.monitoring import screen

@@ -11,23 +11,23 @@ from typing import Final
 from uuid import UUID
 
 from attrs import field, frozen
-
-from catalog import (
+from catalog.extend import (
     FILTERED,
-    WAIT_SECONDS_MAX,
     WRITE,
     Answerer,
     Blocking,
     Caller,
-    ProtocolError,
     Request,
     dumps,
-    evolve_unchecked,
     loads,
     need,
     request,
 )
+
+from catalog import ProtocolError
 from catalog.limits import check_index, check_interval, check_name, check_text, seconds
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.query import WAIT_SECONDS_MAX
 from catalog_agent.patterns import check_pattern
 
 EVENTS_MAX: Final = 256

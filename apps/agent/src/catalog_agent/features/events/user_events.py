@@ -10,9 +10,10 @@ from uuid import UUID
 
 import trio
 from attrs import Factory, define
+from catalog.extend import Part, answers
 
 import rumor
-from catalog import Busy, Part, ProtocolError, Unavailable, answers
+from catalog import Busy, ProtocolError, Unavailable
 from catalog.features.local.registrar import Registrar
 from catalog.features.services.values import Service
 from catalog_agent.features.events.requests import EVENTS_MAX, Event, EventList, Events, FireEvent

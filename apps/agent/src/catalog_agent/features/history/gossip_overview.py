@@ -7,12 +7,14 @@ from typing import Any
 
 import trio
 from attrs import define, evolve
+from catalog.extend import Guard, Handler, KnownAgents, Part, Request
 
-from catalog import Guard, Handler, KnownAgents, Part, Request, RunningNode, unpacked
+from catalog import RunningNode
 from catalog.features.gossip_services.replication import GossipReplication
 from catalog.features.gossip_services.view import EVERYTHING, GossipView
 from catalog.features.services.checks import worst
 from catalog.node.certificate_expiry import CertificateExpiry
+from catalog.rpc.codec import unpacked
 from catalog_agent.features.history.overview import failing_first, member_problems, summarize
 from catalog_agent.features.history.problems import certificate_problems
 from catalog_agent.features.history.requests import (

@@ -6,12 +6,13 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 import trio
+from catalog.extend import Part, answers
 
-from catalog import Part, answers, evolve_unchecked
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.sessions.expiry import Expiry
 from catalog.features.sessions.table import SESSION_TABLE
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog_agent.features.history.requests import LockHolder, LockHolders, ReportAgent
 from catalog_agent.features.history.timeline import TIMELINE, RecordAgent, RecordLeader
 

@@ -15,14 +15,17 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from attrs import frozen
+from catalog.extend import BaseTable, Content
 
-from catalog import BaseTable, Command, Content, evolve_unchecked, parts_of
+from catalog import Command
 from catalog.features.kv.table import KEY_TABLE
 from catalog.features.services.checks import GOSSIP_CHECK, Status
 from catalog.features.services.table import SERVICE_TABLE
 from catalog.features.services.values import Instance, NodeView
 from catalog.features.sessions.table import SESSION_TABLE, ExpireSession
 from catalog.features.sessions.values import Session
+from catalog.rpc.unchecked import evolve_unchecked
+from catalog.store.transactions import parts_of
 from catalog_agent.features.history.causes import describe_instance, describe_node
 from catalog_agent.features.history.values import (
     HistoryEvent,

@@ -17,21 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import trio
 from attrs import evolve
+from catalog.extend import HIDDEN, Ask, Handler, Part, Request, answers
 
-from catalog import (
-    HIDDEN,
-    Ask,
-    CatalogError,
-    Handler,
-    Part,
-    Reply,
-    Request,
-    answers,
-    evolve_unchecked,
-    unpacked,
-)
+from catalog import CatalogError, Reply
 from catalog.cluster.requests import MemberHealth
 from catalog.errors import NoPath
+from catalog.rpc.codec import unpacked
+from catalog.rpc.unchecked import evolve_unchecked
 from catalog.wan.requests import Datacenter, Datacenters
 from catalog_agent.features.queries.requests import ExecuteQuery, RunQuery
 from catalog_agent.features.queries.table import QUERY_TABLE

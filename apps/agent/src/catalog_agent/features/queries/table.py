@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import evolve, field, frozen
 from attrs.validators import instance_of
+from catalog.extend import READ, WRITE, Need, Refusal
 
-from catalog import READ, WRITE, Command, Need, Refusal, Refuse, Table
+from catalog import Command, Refuse, Table
 from catalog.features.services.checks import Status, worst
 from catalog.features.services.table import has_meta
 from catalog.features.services.values import Instance
