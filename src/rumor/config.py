@@ -3,8 +3,8 @@
 All members of a cluster should use the same settings: a member that probes ten times faster than
 the others are configured to answer will accuse them. Times are seconds throughout.
 
-The names follow the papers: SWIM's protocol period is ``probe_interval``, its lambda is
-``transmit_multiplier``; Lifeguard's alpha, beta and K are the three ``suspicion_…`` settings.
+The names follow the papers: SWIM's protocol period is ``probe_interval``, and Lifeguard's alpha is
+``suspicion_multiplier``.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from math import inf
 from typing import Self
 
-from attrs import Attribute, evolve, fields, frozen
+from attrs import evolve, field, fields, frozen
 
 from rumor.errors import ConfigError
 
@@ -31,24 +31,11 @@ metadata. Every IPv6 link carries this size."""
 
 
 @frozen(kw_only=True)
-class Config:
-    """The times and limits of an agent. The defaults are the LAN preset.
+class Tuning:
+    """Switches of experiments, finer timings and limits of queues, for tests and simulators.
 
-    Raises :class:`~rumor.errors.ConfigError` for values that make no sense, alone or together.
+    They are not part of the public interface, and may change in any release.
     """
-
-    # --- failure detector (SWIM §3, §4.3; Lifeguard's local health) ---
-
-    probe_interval: float = 1.0
-    """Time between two probes (the protocol period). Detection time and traffic follow from it;
-    0.1 to 10 s."""
-
-    probe_timeout: float = 0.5
-    """Timeout of a direct ping, after which helpers are asked. Set it above the 99th percentile of
-    the round trip time, and well below ``probe_interval``."""
-
-    indirect_probes: int = 3
-    """Helpers asked when a ping stays unanswered (the paper's k)."""
 
     stream_probe: bool = True
     """Also ping over TCP when a ping stays unanswered, so that a firewall that blocks UDP causes no
@@ -58,14 +45,7 @@ class Config:
     """Upper bound of the local health score. Probe times are multiplied by the score plus one."""
 
     buddy: bool = True
-    """Put the accusation first in each message to a suspect (Lifeguard's buddy system). Disable it
-    only for measurements."""
-
-    # --- suspicion (SWIM §4.2, Lifeguard's dynamic timeout) ---
-
-    suspicion_multiplier: float = 4.0
-    """Alpha: the shortest suspicion is alpha * max(1, log10(members)) * probe_interval. The
-    Lifeguard paper measures 5; 4 detects a sixth sooner at a few more false alarms."""
+    """Put the accusation first in each message to a suspect (Lifeguard's buddy system)."""
 
     suspicion_max_multiplier: float = 6.0
     """Beta: an unconfirmed suspicion lasts this many times longer than the shortest."""
@@ -73,16 +53,8 @@ class Config:
     suspicion_confirmations: int = 3
     """K: independent confirmations that bring the timeout down to the shortest."""
 
-    # --- dissemination (SWIM §4.1) ---
-
-    gossip_interval: float = 0.2
-    """Time between two rounds of gossip while updates wait to be sent."""
-
-    gossip_nodes: int = 3
-    """The fan-out: the number of members to which each round of gossip is sent."""
-
     gossip_at_once: bool = True
-    """Send new updates at once, not in the next round. Disable it only for measurements."""
+    """Send new updates at once, not in the next round."""
 
     gossip_to_dead: float = 30.0
     """Time for which a failed member still receives gossip, so that it can refute."""
@@ -90,58 +62,18 @@ class Config:
     transmit_multiplier: float = 4.0
     """Lambda: an update is sent lambda * ceil(log10(members + 1)) times by each member."""
 
-    datagram_bytes_max: int = 1400
-    """Largest datagram; below the path's MTU, so that nothing is fragmented."""
-
-    compression: bool = False
-    """Compress long datagrams and streams before encrypting them. All members read both forms, so
-    the setting can be changed on one member at a time."""
-
-    # --- push-pull and reconnection ---
-
-    exchange_interval: float = 5.0
-    """Time between two push-pull exchanges with a random member; it repairs what gossip missed.
-    Grows by itself in clusters of more than 32 members. Equal lists cost about 100 bytes."""
-
-    reconnect_interval: float = 10.0
-    """Time between two attempts to reach a failed member or a lost seed. A member that is all
-    alone tries at every probe interval. For 60 intervals after a failure, attempts are four times
-    as frequent."""
-
     stream_timeout: float = 10.0
     """Timeout of one request over TCP, including the time to connect."""
-
-    # --- leaving and forgetting ---
 
     leave_acks: int = 3
     """Members that must acknowledge the leave message before ``leave`` returns."""
 
-    leave_timeout: float = 5.0
-    """Timeout for these acknowledgements."""
-
-    tombstone_time: float = 86_400.0
-    """Time for which a failed or departed member stays in the list. After a longer partition only
-    seeds can connect both sides."""
-
     conflict_interval: float = 30.0
     """At most one notification in this time about each member whose name is used twice."""
-
-    # --- limits ---
 
     members_max: int = 65_536
     """Size of the member list. If it is full, a new member replaces a failed or departed one, or
     else is ignored and counted."""
-
-    records_bytes_max: int = RECORDS_BYTES_MAX
-    """Size of all records that this member publishes, up to 2 MiB. Every member has a copy. A
-    catalog agent ignores it: see its ``gossip_services_bytes_max``."""
-
-    events_max: int = 512
-    """User events that are kept to detect duplicates and to send them to new members. ``broadcast``
-    raises an error while half as many wait to be sent."""
-
-    query_multiplier: float = 16.0
-    """A query is open for this many gossip intervals, times log10(members + 1) rounded up."""
 
     queries_max: int = 64
     """Open queries of this member; further ones are refused."""
@@ -155,9 +87,6 @@ class Config:
     seeds_max: int = 64
     """Seeds that are kept; the oldest are dropped."""
 
-    inbox_max: int = 4_096
-    """Datagrams that are read from the socket in one batch."""
-
     exchanges_max: int = 64
     """Streams served at a time, and dialled at a time; more are closed, or wait."""
 
@@ -169,9 +98,76 @@ class Config:
     """Unread events of one subscriber; further ones are replaced by ``EventsLost``."""
 
     def __attrs_post_init__(self) -> None:
+        """Refuse values that make no sense."""
+        _refuse_out_of_range(self)
+        if self.suspicion_max_multiplier < 1:
+            raise ConfigError("suspicion_max_multiplier must be at least 1")
+
+
+@frozen(kw_only=True)
+class Config:
+    """The times and limits of an agent. The defaults are the LAN preset.
+
+    Raises :class:`~rumor.errors.ConfigError` for values that make no sense, alone or together.
+    """
+
+    probe_interval: float = 1.0
+    """Time between two probes (the protocol period). Detection time and traffic follow from it;
+    0.1 to 10 s."""
+
+    probe_timeout: float = 0.5
+    """Timeout of a direct ping, after which helpers are asked. Set it above the 99th percentile of
+    the round trip time, and well below ``probe_interval``."""
+
+    indirect_probes: int = 3
+    """Helpers asked when a ping stays unanswered (the paper's k)."""
+
+    suspicion_multiplier: float = 4.0
+    """Alpha: the shortest suspicion is alpha * max(1, log10(members)) * probe_interval. The
+    Lifeguard paper measures 5; 4 detects a sixth sooner at a few more false alarms."""
+
+    gossip_interval: float = 0.2
+    """Time between two rounds of gossip while updates wait to be sent."""
+
+    gossip_nodes: int = 3
+    """The fan-out: the number of members to which each round of gossip is sent."""
+
+    datagram_bytes_max: int = 1400
+    """Largest datagram; below the path's MTU, so that nothing is fragmented."""
+
+    compression: bool = False
+    """Compress long datagrams and streams before encrypting them. All members read both forms, so
+    the setting can be changed on one member at a time."""
+
+    exchange_interval: float = 5.0
+    """Time between two push-pull exchanges with a random member; it repairs what gossip missed.
+    Grows by itself in clusters of more than 32 members. Equal lists cost about 100 bytes."""
+
+    reconnect_interval: float = 10.0
+    """Time between two attempts to reach a failed member or a lost seed. A member that is all
+    alone tries at every probe interval. For 60 intervals after a failure, attempts are four times
+    as frequent."""
+
+    leave_timeout: float = 5.0
+    """Time for which ``leave`` waits until three members have acknowledged it."""
+
+    tombstone_time: float = 86_400.0
+    """Time for which a failed or departed member stays in the list. After a longer partition only
+    seeds can connect both sides."""
+
+    records_bytes_max: int = RECORDS_BYTES_MAX
+    """Size of all records that this member publishes, up to 2 MiB. Every member has a copy. A
+    catalog agent ignores it: see its ``gossip_services_bytes_max``."""
+
+    events_max: int = 512
+    """User events that are kept to detect duplicates and to send them to new members. ``broadcast``
+    raises an error while half as many wait to be sent."""
+
+    tuning: Tuning = field(factory=Tuning, repr=False)
+
+    def __attrs_post_init__(self) -> None:
         """Refuse settings that make no sense."""
-        for attribute in fields(type(self)):
-            self._refuse_out_of_range(attribute)
+        _refuse_out_of_range(self)
         if self.probe_timeout * 1.8 >= self.probe_interval + 1e-9:
             raise ConfigError(
                 f"probe_timeout={self.probe_timeout} leaves the helpers of an indirect probe no "
@@ -180,23 +176,8 @@ class Config:
             )
         if self.records_bytes_max > RECORDS_BYTES_CEILING:
             raise ConfigError(f"records_bytes_max must be at most {RECORDS_BYTES_CEILING} bytes")
-        if self.suspicion_max_multiplier < 1:
-            raise ConfigError("suspicion_max_multiplier must be at least 1")
         if self.datagram_bytes_max < DATAGRAM_BYTES_MIN or self.datagram_bytes_max > 65_507:
             raise ConfigError(f"datagram_bytes_max must be {DATAGRAM_BYTES_MIN} to 65507 bytes")
-
-    def _refuse_out_of_range(self, attribute: Attribute[float]) -> None:
-        value = getattr(self, attribute.name)
-        if isinstance(attribute.default, bool):
-            if type(value) is not bool:
-                raise ConfigError(f"{attribute.name}={value!r} must be True or False")
-            return
-        kinds = (int,) if isinstance(attribute.default, int) else (int, float)
-        if type(value) not in kinds:
-            raise ConfigError(f"{attribute.name}={value!r} must be a number")
-        smallest = 0 if attribute.name in _MAY_BE_ZERO else None
-        if not (value > 0 or value == smallest) or value == inf:
-            raise ConfigError(f"{attribute.name}={value!r} must be finite and greater than 0")
 
     @classmethod
     def lan(cls) -> Self:
@@ -218,11 +199,10 @@ class Config:
             suspicion_multiplier=6.0,
             gossip_interval=0.5,
             gossip_nodes=4,
-            gossip_to_dead=60.0,
             exchange_interval=30.0,
             reconnect_interval=30.0,
-            stream_timeout=30.0,
             leave_timeout=15.0,
+            tuning=Tuning(gossip_to_dead=60.0, stream_timeout=30.0),
         )
 
     @classmethod
@@ -235,15 +215,29 @@ class Config:
             indirect_probes=1,
             suspicion_multiplier=3.0,
             gossip_interval=0.1,
-            gossip_to_dead=15.0,
-            transmit_multiplier=3.0,
             exchange_interval=5.0,
             reconnect_interval=2.0,
-            stream_timeout=3.0,
             leave_timeout=2.0,
+            tuning=Tuning(gossip_to_dead=15.0, transmit_multiplier=3.0, stream_timeout=3.0),
         )
 
 
 _MAY_BE_ZERO = frozenset(
     {"indirect_probes", "suspicion_confirmations", "gossip_to_dead", "awareness_max"},
 )
+
+
+def _refuse_out_of_range(settings: Config | Tuning) -> None:
+    """Refuse a value that has another type than its default, or is not finite and positive."""
+    for attribute in fields(type(settings)):
+        name, value = attribute.name, getattr(settings, attribute.name)
+        if name == "tuning":
+            if not isinstance(value, Tuning):
+                raise ConfigError(f"tuning={value!r} is not a setting for users; leave it out")
+        elif isinstance(attribute.default, bool):
+            if type(value) is not bool:
+                raise ConfigError(f"{name}={value!r} must be True or False")
+        elif type(value) not in ((int,) if isinstance(attribute.default, int) else (int, float)):
+            raise ConfigError(f"{name}={value!r} must be a number")
+        elif not (0 < value < inf or (value == 0 and name in _MAY_BE_ZERO)):
+            raise ConfigError(f"{name}={value!r} must be finite and greater than 0")

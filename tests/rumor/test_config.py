@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config
+from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
 from rumor.core.messages import META_BYTES_MAX, NAME_BYTES_MAX, Alive, PingRequest
 from rumor.errors import ConfigError
 from rumor.wire.codec import CLUSTER_BYTES_MAX, Wire, encode
@@ -32,9 +32,9 @@ def test_presets_leave_helpers_time_for_their_nacks(config: Config) -> None:
         {"probe_timeout": 0.9},
         {"gossip_nodes": 0},
         {"gossip_nodes": 2.5},
-        {"members_max": True},
-        {"buddy": 1},
-        {"suspicion_max_multiplier": 0.5},
+        {"events_max": True},
+        {"compression": 1},
+        {"tuning": {"buddy": False}},
         {"datagram_bytes_max": 500},
         {"datagram_bytes_max": 70_000},
     ],
@@ -45,12 +45,24 @@ def test_invalid_settings_are_refused(settings: dict[str, Any]) -> None:
         Config(**settings)
 
 
-@pytest.mark.parametrize("name", ["indirect_probes", "suspicion_confirmations", "gossip_to_dead"])
-def test_a_feature_can_be_switched_off_with_zero(name: str) -> None:
+@pytest.mark.parametrize(
+    "settings", [{"members_max": True}, {"buddy": 1}, {"suspicion_max_multiplier": 0.5}]
+)
+def test_invalid_tuning_is_refused(settings: dict[str, Any]) -> None:
+    """The error names the value."""
+    with pytest.raises(ConfigError, match=next(iter(settings))):
+        Tuning(**settings)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [(Config, "indirect_probes"), (Tuning, "suspicion_confirmations"), (Tuning, "gossip_to_dead")],
+)
+def test_a_feature_can_be_switched_off_with_zero(kind: type[Config | Tuning], name: str) -> None:
     """Plain SWIM without helpers, or without Lifeguard's timeout, is a setting."""
     settings: dict[str, Any] = {name: 0}
 
-    assert getattr(Config(**settings), name) == 0
+    assert getattr(kind(**settings), name) == 0
 
 
 def test_the_largest_update_fits_beside_the_largest_message() -> None:
@@ -75,8 +87,8 @@ def test_the_envelope_is_never_larger_than_what_the_core_reserves() -> None:
 
 def test_a_switch_is_on_or_off() -> None:
     """Numbers and booleans are not interchangeable."""
-    assert Config(stream_probe=False).stream_probe is False
+    assert Tuning(stream_probe=False).stream_probe is False
     with pytest.raises(ConfigError, match="True or False"):
-        Config(stream_probe=1)  # type: ignore[arg-type]
+        Tuning(stream_probe=1)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match="number"):
-        Config(members_max=True)
+        Tuning(members_max=True)

@@ -241,7 +241,7 @@ def request_events(state: State, keys: Iterable[EventKey], name: Name, address: 
 def request_records(state: State) -> None:
     """Request the published records that were announced and have not arrived."""
     found = records.next_request(state)
-    if found is not None and len(state.pending_requests) < state.config.exchanges_max // 2:
+    if found is not None and len(state.pending_requests) < state.config.tuning.exchanges_max // 2:
         name, wanted = found
         send_request(state, state.members.view[name].address, name, Push((), records_wanted=wanted))
 

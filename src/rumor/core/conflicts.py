@@ -24,7 +24,7 @@ def on_rival(state: State, held: Peer, rival: Alive) -> None:
             state.shorten_suspicion(name)
     if state.now < state.conflicts.get(name, state.now):
         return
-    state.conflicts[name] = state.now + state.config.conflict_interval
+    state.conflicts[name] = state.now + state.config.tuning.conflict_interval
     if name != state.me:
         state.probe_order.append(name)
     if rival.incarnation >= held.incarnation:  # else it is an old update about the old address

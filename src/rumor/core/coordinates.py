@@ -21,16 +21,13 @@ from __future__ import annotations
 from collections import deque
 from math import dist, hypot
 from operator import sub
+from random import Random
 from statistics import median
-from typing import TYPE_CHECKING
 
 from attrs import define, field
 
 from rumor.core.messages import COORDINATE_DIMENSIONS as DIMENSIONS
 from rumor.core.messages import Coordinate, Name
-
-if TYPE_CHECKING:
-    from random import Random
 
 ERROR_MAX = 1.5
 ERROR_GAIN = 0.25

@@ -67,7 +67,7 @@ def on_join_requested(state: State, tag: int, seeds: tuple[int, ...]) -> None:
     for seed in seeds:
         state.seeds.pop(seed, None)
         state.seeds[seed] = None
-    while len(state.seeds) > state.config.seeds_max:
+    while len(state.seeds) > state.config.tuning.seeds_max:
         del state.seeds[next(iter(state.seeds))]
         state.counts.refused += 1
     if state.has_left:

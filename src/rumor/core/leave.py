@@ -39,7 +39,7 @@ def continue_leave(state: State) -> None:
     """Ping some members that have not acknowledged, or complete if enough have or time is up."""
     leave = state.pending_leave
     assert leave is not None
-    needed = min(state.config.leave_acks, state.members.others)
+    needed = min(state.config.tuning.leave_acks, state.members.others)
     if len(leave.acknowledged) >= needed or state.now >= leave.deadline:
         leave.is_completed = True
         leave.pings.clear()
@@ -50,7 +50,7 @@ def continue_leave(state: State) -> None:
     again = state.now + state.config.probe_timeout
     state.schedule.set((Due.LEAVE, 0), min(again, leave.deadline))
     without = leave.acknowledged
-    for peer in state.members.sample(state.config.leave_acks, state.random, without=without):
+    for peer in state.members.sample(state.config.tuning.leave_acks, state.random, without=without):
         sequence = state.next_sequence()
         leave.pings[sequence] = peer.name
         state.send(peer.address, Ping(sequence, state.me, peer.name), recipient=peer.name)
@@ -63,7 +63,7 @@ def on_leave_ack(state: State, ack: Ack) -> None:
         return
     del leave.pings[ack.sequence]
     leave.acknowledged[ack.source] = None
-    if len(leave.acknowledged) >= min(state.config.leave_acks, state.members.others):
+    if len(leave.acknowledged) >= min(state.config.tuning.leave_acks, state.members.others):
         continue_leave(state)
 
 

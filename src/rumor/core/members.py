@@ -23,8 +23,9 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator, Mapping
 from hashlib import blake2b
+from random import Random
 from types import MappingProxyType
-from typing import TYPE_CHECKING, assert_never
+from typing import assert_never
 
 from rumor.core.messages import (
     Alive,
@@ -38,9 +39,6 @@ from rumor.core.messages import (
     Update,
     Version,
 )
-
-if TYPE_CHECKING:
-    from random import Random
 
 LIVE = (Health.ALIVE, Health.SUSPECT)
 """A suspect is a member like any other until it is declared dead."""

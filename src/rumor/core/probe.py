@@ -88,7 +88,7 @@ def ask_helpers(state: State) -> None:
         probe.helpers[helper.name] = False
         request = PingRequest(probe.sequence, state.me, probe.target, target.address)
         state.send(helper.address, request, recipient=helper.name)
-    if config.stream_probe:
+    if config.tuning.stream_probe:
         probe.ticket = state.next_sequence()
         ping = StreamPing(probe.target)
         state.effects.append(SendRequest(probe.ticket, target.address, probe.target, ping))
@@ -112,7 +112,7 @@ def on_ping(state: State, source: Address, ping: Ping) -> None:
 
 def on_ping_request(state: State, source: Address, request: PingRequest) -> None:
     """Ping the target on behalf of another member."""
-    if len(state.relays) >= state.config.relays_max:
+    if len(state.relays) >= state.config.tuning.relays_max:
         state.counts.refused += 1
         return
     sequence = state.next_sequence()

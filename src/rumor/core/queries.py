@@ -27,21 +27,26 @@ from rumor.core.messages import Query, QueryAck, QueryAnswer, QueryRelay
 from rumor.core.state import Due, OpenQuery, State, is_live
 from rumor.core.user_events import is_overloaded, remember
 
+QUERY_INTERVALS = 16
+"""A query is open for this many gossip intervals, times log10(members + 1) rounded up."""
 
-def query_time(multiplier: float, gossip_interval: float, members: int) -> float:
+
+def query_time(gossip_interval: float, members: int) -> float:
     """Return how long a query accepts answers by default, in seconds."""
-    return gossip_interval * multiplier * ceil(log10(members + 1))
+    return gossip_interval * QUERY_INTERVALS * ceil(log10(members + 1))
 
 
 def send_query(state: State, requested: QueryRequested) -> None:
     """Send a query to all members, including this one."""
     config = state.config
-    if len(state.open_queries) >= config.queries_max or is_overloaded(state) or state.has_left:
+    if (
+        len(state.open_queries) >= config.tuning.queries_max
+        or is_overloaded(state)
+        or state.has_left
+    ):
         state.effects.append(Reject(requested.tag))
         return
-    seconds = requested.timeout or query_time(
-        config.query_multiplier, config.gossip_interval, state.members.size
-    )
+    seconds = requested.timeout or query_time(config.gossip_interval, state.members.size)
     mine = state.members.myself
     sequence = state.next_sequence()
     query = Query(
@@ -88,7 +93,7 @@ def on_answer(state: State, message: QueryAck | QueryAnswer) -> None:
     received = query.acknowledged if payload is None else query.answered
     if message.source in received:
         return
-    if len(received) >= state.config.answers_max:
+    if len(received) >= state.config.tuning.answers_max:
         state.counts.refused += 1
         return
     received[message.source] = None

@@ -127,7 +127,7 @@ def compare(
 def deltas_after(state: State, bases: Iterable[RecordVersion]) -> tuple[RecordDelta, ...]:
     """Return the changes after these versions, as many as fit into a frame."""
     deltas: list[RecordDelta] = []
-    room = state.config.stream_bytes_max // STREAM_SHARE
+    room = state.config.tuning.stream_bytes_max // STREAM_SHARE
     for base in bases:
         copy = state.records.sets.get(base.name)
         if room > 0 and copy and copy.run_id == base.run_id and copy.version > base.version:
@@ -234,7 +234,7 @@ def _note_missing(state: State, version: RecordVersion, source: Name, intervals:
     known = missing.get(name)
     if known and known.due <= due and not _has(state.records.sets.get(name), known.version):
         return
-    if len(missing) < state.config.members_max:
+    if len(missing) < state.config.tuning.members_max:
         missing[name] = Missing(version, source, due)
         if due < state.schedule.due((Due.RECORD_REQUEST, 0)):
             state.schedule.set((Due.RECORD_REQUEST, 0), due)

@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from enum import IntEnum, auto
 from math import inf
-from typing import TYPE_CHECKING, TypeAlias
+from random import Random
+from typing import TypeAlias
 
 from attrs import define, field, frozen
 
@@ -41,9 +42,6 @@ from rumor.core.messages import (
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
 from rumor.core.schedule import Schedule
 from rumor.core.suspicion import Suspicion, transmit_limit
-
-if TYPE_CHECKING:
-    from random import Random
 
 Contact: TypeAlias = tuple[Address, Name | None]
 """An address to try, and the name of the member there if it is known."""
@@ -338,7 +336,7 @@ class State:
     def gossip_round(self) -> None:
         """Gossip with some random members, and with one that died lately, so that it can refute."""
         self.gossip()
-        dead = self.members.died_since(self.now - self.config.gossip_to_dead)
+        dead = self.members.died_since(self.now - self.config.tuning.gossip_to_dead)
         if dead:
             peer = self.members.view[self.random.choice(dead)]
             self.send(peer.address, Gossip(), recipient=peer.name)
@@ -355,7 +353,7 @@ class State:
         """
         interval = self.config.gossip_interval
         if self.backlog.added:
-            if self.config.gossip_at_once:
+            if self.config.tuning.gossip_at_once:
                 self.gossip()
                 if not SENT_TO_SUCCESSOR.isdisjoint(self.backlog.added):
                     self._gossip_to_successor()
@@ -384,7 +382,7 @@ class State:
         limit = 0  # stays 0 at rest, when there is nothing to piggyback
         if backlog or self.ihaves or announced:
             size = max(self.members.size, MEMBERS_MIN)
-            limit = transmit_limit(self.config.transmit_multiplier, size)
+            limit = transmit_limit(self.config.tuning.transmit_multiplier, size)
         space = self.datagram_room
         for to, message, recipient in self.outbox:
             data = self.encode(message)
@@ -416,7 +414,7 @@ class State:
         peer = self.members.get(recipient)
         if peer is not None and not peer.health and self.pending_leave is None:
             return ()  # the usual case: both are alive
-        tell_above = Health.ALIVE if self.config.buddy else Health.SUSPECT
+        tell_above = Health.ALIVE if self.config.tuning.buddy else Health.SUSPECT
         must_know = peer is not None and peer.health > tell_above
         first: list[bytes] = []
         if self.has_left:

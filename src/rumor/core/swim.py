@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import TYPE_CHECKING
+from random import Random
 
 from attrs import frozen
 
@@ -94,9 +94,6 @@ from rumor.core.messages import (
 from rumor.core.record_set import RecordChange, RecordSet, RecordVersion
 from rumor.core.state import Due, State, Timer
 
-if TYPE_CHECKING:
-    from random import Random
-
 
 @frozen
 class Statistics:
@@ -169,7 +166,7 @@ class Swim:
             random=random,
             encode=encode,
             members=Members(me),
-            awareness=Awareness(config.awareness_max),
+            awareness=Awareness(config.tuning.awareness_max),
             now=now,
             tags_of=tags_of,
             overhead=overhead,

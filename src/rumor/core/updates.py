@@ -168,7 +168,7 @@ def _on_alive(state: State, alive: Alive) -> None:
     held = state.members.get(name)
     is_withdrawn = False
     if held is None:
-        if len(state.members) >= state.config.members_max and not _make_room(state):
+        if len(state.members) >= state.config.tuning.members_max and not _make_room(state):
             state.counts.refused += 1
             return
         # "a new member is inserted at a random position" of the round-robin (§4.3)
@@ -212,7 +212,7 @@ def _on_suspect(state: State, suspect: Suspect, *, spread: bool = True) -> None:
         peer = evolve(held, incarnation=incarnation, health=Health.SUSPECT, accuser=accuser)
         replace_record(state, peer, spread=spread)
         _open_suspicion(state, suspect)
-    elif held.health in (Health.ALIVE, Health.LEFT) and state.config.buddy:
+    elif held.health in (Health.ALIVE, Health.LEFT) and state.config.tuning.buddy:
         _correct_accuser(state, held, accuser)
 
 
@@ -238,12 +238,16 @@ def _open_suspicion(state: State, suspect: Suspect) -> None:
     config, size = state.config, state.members.size
     shortest = suspicion_time(config.suspicion_multiplier, size, config.probe_interval)
     # With too few others to confirm it, waiting for confirmations would only delay the detection.
-    expected = config.suspicion_confirmations if size - 2 >= config.suspicion_confirmations else 0
+    expected = (
+        config.tuning.suspicion_confirmations
+        if size - 2 >= config.tuning.suspicion_confirmations
+        else 0
+    )
     suspicion = Suspicion(
         suspect.incarnation,
         state.now,
         shortest,
-        shortest * config.suspicion_max_multiplier,
+        shortest * config.tuning.suspicion_max_multiplier,
         expected,
     )
     suspicion.confirm(suspect.accuser)

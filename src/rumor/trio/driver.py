@@ -54,6 +54,9 @@ from rumor.trio.stream_transport import StreamTransport
 from rumor.trio.subscription import Publisher
 from rumor.trio.view import Member
 
+INBOX_MAX = 4_096
+"""Datagrams that are read from the socket in one batch."""
+
 CONFLICT_INTERVALS = 3
 """A conflict is over if it was not reported again for this many intervals."""
 
@@ -76,7 +79,7 @@ class Driver:
         self._datagrams = datagrams
         self._port = datagrams.port
         self._streams = StreamTransport(datagrams, config, self._answer)
-        self._seeds = SeedList(config.seeds_max)
+        self._seeds = SeedList(config.tuning.seeds_max)
         self._snapshot = snapshot
         self._config = config
         self._nursery = nursery
@@ -87,8 +90,8 @@ class Driver:
         self._calls: dict[int, PendingCall] = {}
         self._publisher = Publisher(
             self._me.name,
-            config.subscriber_events_max,
-            CONFLICT_INTERVALS * config.conflict_interval,
+            config.tuning.subscriber_events_max,
+            CONFLICT_INTERVALS * config.tuning.conflict_interval,
         )
         self._polls: dict[int, Poll] = {}
         self._keys = None if keyring is None else ClusterKeys(keyring, self._ask_keys, self.living)
@@ -130,7 +133,7 @@ class Driver:
         """Pass the datagrams that have arrived and these events to the core."""
         now = self._clock.current_time()
         is_urgent = bool(events) or now >= self._alarm.deadline
-        received = self._datagrams.receive(self._config.inbox_max, drain=is_urgent)
+        received = self._datagrams.receive(INBOX_MAX, drain=is_urgent)
         for effect in self._swim.step((*received, *events), now=now):
             self._perform(effect)
         if self._deferred:

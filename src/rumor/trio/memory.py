@@ -9,16 +9,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from errno import EADDRINUSE
-from typing import TYPE_CHECKING
+from random import Random
 
 import trio
 import trio.testing
 from attrs import define, field
 
 from rumor.core.messages import Address
-
-if TYPE_CHECKING:
-    from random import Random
 
 QUEUE_MAX = 4_096
 """Datagrams that wait at one address, and streams; further datagrams are lost, streams refused."""

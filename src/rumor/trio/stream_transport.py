@@ -63,7 +63,7 @@ class StreamTransport:
         self._warn_of_key = datagrams.warn_of_key
         self._config = config
         self._answer = answer
-        self._opening = trio.CapacityLimiter(config.exchanges_max)
+        self._opening = trio.CapacityLimiter(config.tuning.exchanges_max)
         self._serving = 0
         self._failures: dict[Address, str] = {}
 
@@ -80,8 +80,8 @@ class StreamTransport:
         """Send a request; return the reply, or ``None`` if it failed."""
         try:
             async with self._opening:
-                with trio.fail_after(self._config.stream_timeout):
-                    with trio.fail_after(DIAL_FRACTION * self._config.stream_timeout):
+                with trio.fail_after(self._config.tuning.stream_timeout):
+                    with trio.fail_after(DIAL_FRACTION * self._config.tuning.stream_timeout):
                         stream = await self._port.dial(effect.to)
                     async with stream:
                         reply = await ask(
@@ -89,7 +89,7 @@ class StreamTransport:
                             self._wire,
                             effect.request,
                             recipient=effect.recipient,
-                            bytes_max=self._config.stream_bytes_max,
+                            bytes_max=self._config.tuning.stream_bytes_max,
                             sealer=self._sealer,
                         )
         except NoCommonVersion as error:
@@ -105,13 +105,13 @@ class StreamTransport:
     async def serve(self, stream: trio.abc.Stream) -> None:
         """Answer one request on a stream that another member has opened."""
         traffic = self._traffic
-        if self._serving >= self._config.exchanges_max:
+        if self._serving >= self._config.tuning.exchanges_max:
             traffic.streams_refused += 1
             await trio.aclose_forcefully(stream)
             return
         self._serving += 1
         try:
-            with trio.fail_after(self._config.stream_timeout):
+            with trio.fail_after(self._config.tuning.stream_timeout):
                 async with stream:
                     await self._serve(stream)
                     traffic.streams_served += 1
@@ -125,7 +125,7 @@ class StreamTransport:
             self._serving -= 1
 
     async def _serve(self, stream: trio.abc.Stream) -> None:
-        bytes_max, sealer = self._config.stream_bytes_max, self._sealer
+        bytes_max, sealer = self._config.tuning.stream_bytes_max, self._sealer
         try:
             await reply_to(stream, self._wire, self._answer, bytes_max=bytes_max, sealer=sealer)
         except NotAuthentic:

@@ -9,7 +9,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.anti_entropy import compare, fingerprint, version_of
 from rumor.core.effects import Send, SendReply, SendRequest
 from rumor.core.events import (
@@ -179,7 +179,7 @@ def test_a_ping_with_another_fingerprint_begins_an_exchange_with_its_sender() ->
 
 def test_a_member_that_answers_over_streams_only_is_compared_with_over_a_stream() -> None:
     """Datagrams do not get through in one of the directions."""
-    bench = Bench("a", config=evolve(CALM, stream_probe=True))
+    bench = Bench("a", config=evolve(CALM, tuning=Tuning(stream_probe=True)))
     while not (found := only(SendRequest, bench.run(bench.now + 0.1))):
         assert bench.now < 2
     (ping,) = found

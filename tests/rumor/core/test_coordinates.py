@@ -10,7 +10,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.coordinates import (
     ERROR_MAX,
     ORIGIN,
@@ -112,7 +112,7 @@ def test_an_invalid_round_trip_is_ignored(round_trip: float) -> None:
 
 # --- in the core ------------------------------------------------------------------------------
 
-CALM = Config(exchange_interval=1e6, reconnect_interval=1e6, stream_probe=False)
+CALM = Config(exchange_interval=1e6, reconnect_interval=1e6, tuning=Tuning(stream_probe=False))
 
 
 def until_ping(bench: Bench) -> Ping:

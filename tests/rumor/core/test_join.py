@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.effects import Completed, Effect, ResolveSeeds, Send, SendReply, SendRequest
 from rumor.core.events import JoinRequested, Received, ReplyReceived, RequestFailed, RequestReceived
 from rumor.core.join import PARALLEL
@@ -154,7 +154,7 @@ def test_a_member_that_is_alone_resolves_its_seeds_in_each_period() -> None:
 def test_a_member_that_is_alone_tries_failed_members_and_seeds_in_parallel() -> None:
     """Thirty silent addresses do not keep it from the seed."""
     names = [f"n{number}" for number in range(30)]
-    bench = Bench(*names, config=Config(exchange_interval=1e6, stream_probe=False))
+    bench = Bench(*names, config=Config(exchange_interval=1e6, tuning=Tuning(stream_probe=False)))
     tried = addresses(bench.run(400.0))
     effects = bench.run(bench.now + 1.0)
 
@@ -194,7 +194,7 @@ def test_living_and_departed_members_are_not_contacted() -> None:
 
 def test_seeds_are_limited() -> None:
     """The oldest are dropped."""
-    bench = Bench(config=evolve(QUIET, seeds_max=2))
+    bench = Bench(config=evolve(QUIET, tuning=Tuning(seeds_max=2)))
     bench.step(JoinRequested(1, (7, 8, 9)))
 
     assert [8, 9] == list(bench.swim._state.seeds)

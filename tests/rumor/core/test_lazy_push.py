@@ -32,7 +32,7 @@ def with_ihave(effects: list[Effect]) -> list[Send]:
 def test_an_event_that_is_no_longer_sent_is_mentioned_on_pings_and_acks_for_a_while() -> None:
     """It is announced as often as it was sent, and only afterwards."""
     bench = Bench("a", "b", "c", config=QUIET)
-    limit = transmit_limit(QUIET.transmit_multiplier, MEMBERS_MIN)
+    limit = transmit_limit(QUIET.tuning.transmit_multiplier, MEMBERS_MIN)
     effects = [*bench.hear(EVENT), *bench.run(60.0, dead=())]
     telling = [send for send in only(Send, effects) if EVENT in [w for _, w in gossip_in([send])]]
     mentions = with_ihave(effects)

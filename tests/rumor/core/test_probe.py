@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.coordinates import ORIGIN
 from rumor.core.effects import Effect, Send, SendReply, SendRequest, Suspected
 from rumor.core.events import Received, ReplyReceived, RequestFailed, RequestReceived
@@ -197,7 +197,7 @@ def test_bad_local_health_stretches_interval_and_timeout() -> None:
 @pytest.mark.parametrize("buddy", [True, False])
 def test_the_suspect_gets_the_suspicion_with_the_ping(buddy: bool) -> None:
     """If the buddy system is on, this holds even after the update has left the backlog."""
-    bench = Bench("a", config=evolve(CALM, buddy=buddy))
+    bench = Bench("a", config=evolve(CALM, tuning=Tuning(buddy=buddy)))
     bench.run(0.01)
     bench.hear(Suspect("a", 0, "y"))
     tells: list[bool] = []
@@ -279,7 +279,7 @@ def test_a_helper_forgets_the_request_after_a_period() -> None:
 
 def test_help_is_limited() -> None:
     """Requests beyond the limit are refused and counted."""
-    bench = Bench(config=evolve(CALM, relays_max=2))
+    bench = Bench(config=evolve(CALM, tuning=Tuning(relays_max=2)))
     made = [pings(bench.hear(message=evolve(REQUEST, sequence=i))) for i in range(4)]
 
     assert [len(m) for m in made] == [1, 1, 0, 0]
@@ -356,7 +356,7 @@ def test_a_stream_ping_is_answered_with_the_name() -> None:
 
 def test_the_stream_can_be_left_out() -> None:
     """The probe then works as in the paper."""
-    bench = Bench("a", config=evolve(CALM, stream_probe=False))
+    bench = Bench("a", config=evolve(CALM, tuning=Tuning(stream_probe=False)))
     until_ping(bench)
 
     assert only(SendRequest, bench.run(bench.now + 0.5)) == []

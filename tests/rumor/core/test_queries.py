@@ -11,7 +11,7 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config
+from rumor.config import DATAGRAM_BYTES_MIN, ENVELOPE_BYTES_MAX, Config, Tuning
 from rumor.core.effects import (
     CollectAnswer,
     Completed,
@@ -93,7 +93,7 @@ def test_a_query_is_sent_at_once_and_put_to_the_asker_too() -> None:
 )
 def test_a_query_is_open_as_long_as_serfs(members: int, seconds: float) -> None:
     """The time is 16 gossip intervals times ceil(log10(n + 1)), as in Serf."""
-    assert query_time(16, 0.2, members) == pytest.approx(seconds)
+    assert query_time(0.2, members) == pytest.approx(seconds)
 
 
 def test_answers_are_collected_once_from_each_until_time_is_up() -> None:
@@ -205,7 +205,7 @@ def test_filters_tell_whom_a_query_is_meant_for(
 
 def test_too_much_at_once_is_refused() -> None:
     """With too many open queries, a full backlog, or after a leave, nothing is sent."""
-    bench = Bench("a", config=evolve(QUIET, queries_max=2))
+    bench = Bench("a", config=evolve(QUIET, tuning=Tuning(queries_max=2)))
     for tag in (1, 2):
         assert only(Reject, bench.step(QueryRequested(tag=tag, name="q"))) == []
     assert only(Reject, bench.step(QueryRequested(tag=3, name="q"))) == [Reject(3)]
@@ -232,7 +232,7 @@ def test_a_member_that_has_left_is_not_asked_any_more() -> None:
 
 def test_answers_are_bounded() -> None:
     """Members beyond the limit are counted and not kept."""
-    bench = Bench("a", config=evolve(QUIET, answers_max=2))
+    bench = Bench("a", config=evolve(QUIET, tuning=Tuning(answers_max=2)))
     number = sequence_of(bench.step(ASK))
     effects = [
         effect

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.broadcasts import Priority
 from rumor.core.effects import (
     Failed,
@@ -147,8 +147,12 @@ def test_a_suspect_dies_sooner_the_more_accuse_it(accusers: str, dies: float) ->
 def test_suspicion_times_count_live_members_only() -> None:
     """After nine hundred of a thousand died, a suspicion lasts as it does among a hundred."""
     names = [f"n{i:03}" for i in range(999)]
-    bench = Bench(*names, config=evolve(QUIET, suspicion_confirmations=0, probe_interval=1.0,
-                                        probe_timeout=0.5))  # fmt: skip
+    bench = Bench(
+        *names,
+        config=evolve(
+            QUIET, probe_interval=1.0, probe_timeout=0.5, tuning=Tuning(suspicion_confirmations=0)
+        ),
+    )
     bench.hear(*(Dead(name, 0, "y") for name in names[:900]))
     bench.run(13.0, dead=names[:900])
     bench.hear(Suspect("n950", 0, "y"))
@@ -386,7 +390,7 @@ def test_a_death_of_ours_reported_in_an_exchange_is_refuted_in_the_answer() -> N
 
 def test_members_are_limited() -> None:
     """Newcomers beyond the limit are refused and counted."""
-    bench = Bench(config=evolve(QUIET, members_max=3))
+    bench = Bench(config=evolve(QUIET, tuning=Tuning(members_max=3)))
     bench.hear(*map(alive, "abcd"))
 
     assert (["me", "a", "b"], 2) == (
@@ -397,7 +401,7 @@ def test_members_are_limited() -> None:
 
 def test_a_new_member_replaces_a_tombstone() -> None:
     """Under any churn the list stays bounded, and still accepts new members."""
-    bench = Bench("a", config=evolve(QUIET, members_max=4, tombstone_time=2e6))
+    bench = Bench("a", config=evolve(QUIET, tombstone_time=2e6, tuning=Tuning(members_max=4)))
     for number in range(200):
         bench.hear(alive(f"x{number}"))
         bench.hear(Leave(f"x{number}", 0))

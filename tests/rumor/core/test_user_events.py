@@ -112,7 +112,7 @@ def test_member_updates_do_not_starve_events() -> None:
     """
     bench = Bench("a", "b", "c", config=QUIET)
     bench.step(BroadcastRequested(1, "deploy", b"x" * 500))
-    limit = transmit_limit(QUIET.transmit_multiplier, 4)
+    limit = transmit_limit(QUIET.tuning.transmit_multiplier, 4)
     datagrams = times_sent = 0
     number = 0
     while datagrams < 4 * limit + 12:
@@ -149,7 +149,7 @@ def test_leaves_refutations_and_deaths_are_not_starved_by_events(word: Update) -
     bench.fail("x")
     bench.hear(Suspect("a", 0, "b"))
     bench.run(bench.now + 30.0)
-    limit = transmit_limit(QUIET.transmit_multiplier, 5 if isinstance(word, Alive) else 4)
+    limit = transmit_limit(QUIET.tuning.transmit_multiplier, 5 if isinstance(word, Alive) else 4)
     times_sent = datagrams = number = 0
     effects = bench.hear(word)
     while times_sent < limit - 3:  # as above

@@ -34,6 +34,7 @@ from rumor import (
     Updated,
     open_agent,
 )
+from rumor.config import Tuning
 from rumor.core.messages import Gossip, Leave, Suspect
 from rumor.trio.memory import MemoryNetwork
 from rumor.trio.ports import OpenPort, open_sockets
@@ -642,7 +643,7 @@ async def test_an_external_listener_supplies_the_streams() -> None:
 
 async def test_too_many_streams_at_a_time_are_refused() -> None:
     """Idle connections cannot pile up; each is closed, and counted."""
-    config = Config(exchanges_max=2, stream_timeout=0.3)
+    config = Config(tuning=Tuning(exchanges_max=2, stream_timeout=0.3))
     async with open_agent("a", config=config) as a, AsyncExitStack() as stack:
         for _ in range(5):
             await stack.enter_async_context(await trio.open_tcp_stream(*a.address))

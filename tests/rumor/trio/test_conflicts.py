@@ -139,7 +139,7 @@ async def test_a_name_conflict_is_reported_by_both_without_flapping(
             assert set(late.conflicts) == set(watches[-1].conflicts) == {both}
             assert {pair for watch in watches for pair in watch.conflicts} == {both}
             told = [len(watch.conflicts) for watch in (late, *watches)]
-            assert max(told) <= 120 / FAST.conflict_interval + 1
+            assert max(told) <= 120 / FAST.tuning.conflict_interval + 1
             assert [watch.flaps for watch in watches] == [[]] * len(watches)
     assert {a.members["x"].address for a in (*others, owner)} == {owner.address}
     assert rival.members["x"].address == rival.address
@@ -174,7 +174,10 @@ async def test_partitions_with_one_name_in_common_heal_and_report_it(
         await trio.sleep(120)
 
         assert [watch.flaps for watch in watches] == [[]] * len(watches)
-        assert max(len(watch.conflicts) for watch in watches) <= 120 / FAST.conflict_interval + 1
+        assert (
+            max(len(watch.conflicts) for watch in watches)
+            <= 120 / FAST.tuning.conflict_interval + 1
+        )
     for agent in everybody:
         assert {m.name for m in agent.members.values()} == set("abcdx")
         assert {m.health for m in agent.members.values()} == {Health.ALIVE}

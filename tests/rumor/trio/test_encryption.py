@@ -86,7 +86,7 @@ async def test_an_agent_without_the_key_cannot_join(
         open_agent("a", config=FAST, open_port=open_port, keyring=Keyring(OLD)) as a,
         open_agent("b", config=FAST, open_port=open_port, keyring=keyring) as b,
     ):
-        with trio.fail_after(FAST.stream_timeout / 2):
+        with trio.fail_after(FAST.tuning.stream_timeout / 2):
             with pytest.raises(JoinFailed):
                 await b.join([a.address])
             with pytest.raises(JoinFailed):

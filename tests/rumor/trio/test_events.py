@@ -19,6 +19,7 @@ from rumor import (
     UserEvent,
     open_agent,
 )
+from rumor.config import Tuning
 from rumor.trio.memory import MemoryNetwork
 
 
@@ -86,7 +87,7 @@ async def test_a_flood_of_events_starves_no_leave_and_none_of_them_gets_lost(
 ) -> None:
     """One member sends as many events as it may while another leaves, at 5 % loss."""
     network = MemoryNetwork(Random(4), loss=0.05)
-    config = Config(transmit_multiplier=6.0)  # more than leaves with the events themselves
+    config = Config(tuning=Tuning(transmit_multiplier=6.0))  # more than the events need
     async with AsyncExitStack() as stack:
         agents = []
         for i in range(8):

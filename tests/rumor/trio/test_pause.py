@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from rumor import Config, Failed, Health, Suspected, open_agent
+from rumor.config import Tuning
 from rumor.core.messages import Address, Message, Ping, PingRequest
 from rumor.errors import ForeignCluster
 from rumor.trio.ports import SocketPort, open_sockets
@@ -21,16 +22,16 @@ SETTINGS = {
     "probe_interval": 2.0,
     "probe_timeout": 1.0,  # this process must answer in time, even on a busy machine
     "suspicion_multiplier": 60.0,  # suspicions of the paused process last long
-    "stream_probe": False,
 }
 
 SLEEPER = """
 import sys
 import trio
 from rumor import Config, Failed, Suspected, open_agent
+from rumor.config import Tuning
 
 async def main():
-    config = Config(**{settings})
+    config = Config(**{settings}, tuning=Tuning(stream_probe=False))
     async with open_agent("sleeper", seeds=[("127.0.0.1", {port})], config=config) as agent:
         async with agent.subscribe() as events, trio.open_nursery() as nursery:
             async def watch():
@@ -97,7 +98,7 @@ class TrappedPort:
 @pytest.mark.long
 async def test_five_seconds_of_sigstop_with_an_ack_waiting_raise_no_suspicion() -> None:
     """After the pause it suspects no member, counts no failed probe, and asks no helpers."""
-    trap, config = Trap(), Config(**SETTINGS)  # type: ignore[arg-type]
+    trap, config = Trap(), Config(tuning=Tuning(stream_probe=False), **SETTINGS)  # type: ignore[arg-type]
     with ExitStack() as stack:
         async with (
             open_agent("a", config=config, open_port=trap.open_port) as a,

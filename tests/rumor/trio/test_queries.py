@@ -20,6 +20,7 @@ from rumor import (
     Question,
     open_agent,
 )
+from rumor.config import Tuning
 from rumor.trio.memory import MemoryNetwork
 from rumor.trio.ports import OpenPort, open_sockets
 
@@ -115,7 +116,9 @@ async def test_relays_bring_answers_that_get_lost(autojump_clock: Clock) -> None
 async def test_invalid_and_excess_queries_are_refused(autojump_clock: Clock) -> None:
     """The error says that the query was not sent."""
     port = MemoryNetwork().open_port
-    async with open_agent("a", open_port=port, config=Config(queries_max=1)) as agent:
+    async with open_agent(
+        "a", open_port=port, config=Config(tuning=Tuning(queries_max=1))
+    ) as agent:
         nonsense: list[tuple[Any, Any, dict[str, Any]]] = [
             ("", b"", {}),
             ("x" * 65, b"", {}),

@@ -249,7 +249,7 @@ async def test_all_seeds_count_even_if_they_are_many_or_have_one_name(
     async def discover(number: int) -> list[Address]:
         return [] if number else [("10.0.0.1", PORT)]
 
-    seeds = [partial(discover, number) for number in range(FAST.seeds_max + 1)]
+    seeds = [partial(discover, number) for number in range(FAST.tuning.seeds_max + 1)]
     async with run("a", "10.0.0.1"), run("b", "10.0.0.2", *seeds) as b:
         assert "a" in b.members
 

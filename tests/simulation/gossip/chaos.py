@@ -351,4 +351,4 @@ def detection_max(config: Config, members: int) -> float:
     """
     suspicion = suspicion_time(config.suspicion_multiplier, members, 1.0)
     spreading = 3 * config.exchange_interval / config.probe_interval
-    return (2 * members - 1) + suspicion * config.suspicion_max_multiplier + 10 + spreading
+    return (2 * members - 1) + suspicion * config.tuning.suspicion_max_multiplier + 10 + spreading

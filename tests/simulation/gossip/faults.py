@@ -13,7 +13,7 @@ from random import Random
 
 from attrs import frozen
 
-from rumor.config import DATAGRAM_BYTES_MIN, Config
+from rumor.config import DATAGRAM_BYTES_MIN, Config, Tuning
 from tests.simulation.gossip.network import Network
 
 TIMED = (
@@ -92,20 +92,22 @@ def draw_config(random: Random) -> Config:
         probe_interval=period,
         probe_timeout=period * random.choice((0.2, 0.5)),
         indirect_probes=random.choice((0, 1, 3)),
-        awareness_max=random.choice((0, 3, 8)),
         suspicion_multiplier=random.choice((2.0, 4.0)),
-        suspicion_max_multiplier=random.choice((1.0, 6.0)),
-        suspicion_confirmations=random.choice((0, 2, 3)),
         gossip_interval=period * random.choice((0.2, 0.5)),
         gossip_nodes=random.choice((1, 3)),
-        gossip_to_dead=period * 30,
-        transmit_multiplier=random.choice((2.0, 4.0)),
         datagram_bytes_max=random.choice((DATAGRAM_BYTES_MIN, 1400, 65_507)),
         exchange_interval=period * random.choice((3, 10, 30)),
         reconnect_interval=period * random.choice((3, 10)),
-        stream_timeout=period * random.choice((2, 10)),
-        leave_acks=random.choice((1, 3)),
         leave_timeout=period * 5,
         tombstone_time=period * random.choice((TOMBSTONE, 100_000.0)),
-        relays_max=random.choice((1, 1_024)),
+        tuning=Tuning(
+            awareness_max=random.choice((0, 3, 8)),
+            suspicion_max_multiplier=random.choice((1.0, 6.0)),
+            suspicion_confirmations=random.choice((0, 2, 3)),
+            gossip_to_dead=period * 30,
+            transmit_multiplier=random.choice((2.0, 4.0)),
+            stream_timeout=period * random.choice((2, 10)),
+            leave_acks=random.choice((1, 3)),
+            relays_max=random.choice((1, 1_024)),
+        ),
     )

@@ -199,7 +199,7 @@ class Invariants:
             raise Violation("Bounds", f"{host.name}: {statistics.backlog} updates on {known}")
         if known > len(self.highest):
             raise Violation("Bounds", f"{host.name} knows {known} of {len(self.highest)}")
-        if not 0 <= statistics.health_score <= self.config.awareness_max:
+        if not 0 <= statistics.health_score <= self.config.tuning.awareness_max:
             raise Violation("Bounds", f"{host.name}: health score {statistics.health_score}")
 
     def _compare(self, host: Host, name: Name, at: Health | None, peer: Peer | None) -> None:

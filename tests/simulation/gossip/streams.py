@@ -50,7 +50,7 @@ class Streams:
         world.trace.sent(world.now, host.name, data)
         world.counts["streams"] += 1
         host.bytes += len(data)
-        patience = world.config.stream_timeout
+        patience = world.config.tuning.stream_timeout
         delay = None if target is None else world.network.round_trip(host.name, target.name)
         if target is None or delay is None:
             self._fail_after(DIAL_FRACTION * patience, host, ticket)

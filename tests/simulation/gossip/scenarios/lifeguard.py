@@ -27,7 +27,7 @@ from typing import Any
 
 from attrs import astuple, evolve, frozen
 
-from rumor.config import Config
+from rumor.config import Config, Tuning
 from rumor.core.effects import Failed, Notification
 from rumor.core.messages import Name
 from tests.simulation.gossip.host import Host
@@ -38,19 +38,31 @@ from tests.simulation.gossip.world import World
 
 LIFEGUARD = Config(
     suspicion_multiplier=5.0,
-    suspicion_max_multiplier=6.0,
-    suspicion_confirmations=3,
     exchange_interval=30.0,
     reconnect_interval=30.0,
-    stream_probe=False,
-    gossip_at_once=False,
+    tuning=Tuning(
+        suspicion_max_multiplier=6.0,
+        suspicion_confirmations=3,
+        stream_probe=False,
+        gossip_at_once=False,
+    ),
 )
-SWIM = evolve(LIFEGUARD, awareness_max=0, suspicion_confirmations=0, buddy=False)
+SWIM = evolve(
+    LIFEGUARD,
+    tuning=evolve(LIFEGUARD.tuning, awareness_max=0, suspicion_confirmations=0, buddy=False),
+)
 ARMS = {
     "SWIM": SWIM,
-    "LHA-Probe": evolve(SWIM, awareness_max=LIFEGUARD.awareness_max),
-    "LHA-Suspicion": evolve(SWIM, suspicion_confirmations=LIFEGUARD.suspicion_confirmations),
-    "Buddy": evolve(SWIM, buddy=True),
+    "LHA-Probe": evolve(
+        SWIM, tuning=evolve(SWIM.tuning, awareness_max=LIFEGUARD.tuning.awareness_max)
+    ),
+    "LHA-Suspicion": evolve(
+        SWIM,
+        tuning=evolve(
+            SWIM.tuning, suspicion_confirmations=LIFEGUARD.tuning.suspicion_confirmations
+        ),
+    ),
+    "Buddy": evolve(SWIM, tuning=evolve(SWIM.tuning, buddy=True)),
     "Lifeguard": LIFEGUARD,
 }
 META = bytes(200)
