@@ -68,7 +68,7 @@ OFF = evolve(
 )
 
 
-class Null:
+class Null(StateMachine):
     """A state machine that does nothing."""
 
     def apply(self, entries: Entries) -> list[None]:

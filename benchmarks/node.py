@@ -35,6 +35,7 @@ from quorum import (
     MemoryStorage,
     QuorumError,
     Server,
+    StateMachine,
     Storage,
     TcpLinks,
     open_server,
@@ -43,7 +44,7 @@ from quorum import (
 MEBIBYTE = 1 << 20
 
 
-class Null:
+class Null(StateMachine):
     """A minimal state machine that counts. It can carry some MiB of constant state."""
 
     def __init__(self, *, state: int = 0) -> None:

@@ -14,7 +14,7 @@ import json
 from collections.abc import Sequence
 from time import perf_counter
 
-from quorum import Entries, Sessions
+from quorum import Entries, Sessions, StateMachine
 from quorum.machine.session_requests import command_request, open_request
 from quorum.machine.state_machine import snapshot_bytes
 
@@ -23,7 +23,7 @@ CLIENTS = 100
 COMMAND = bytes(128)
 
 
-class Null:
+class Null(StateMachine):
     """A state machine that does nothing."""
 
     def apply(self, entries: Entries) -> Sequence[None]:

@@ -46,17 +46,10 @@ from quorum.errors import WrongCluster as WrongCluster
 from quorum.errors import WrongDirectory as WrongDirectory
 from quorum.machine.sessions import Sessions as Sessions
 from quorum.machine.state_machine import CommandMachine as CommandMachine
-from quorum.machine.state_machine import Comparable as Comparable
 from quorum.machine.state_machine import Failed as Failed
-from quorum.machine.state_machine import InThread as InThread
-from quorum.machine.state_machine import LargeState as LargeState
-from quorum.machine.state_machine import Migrates as Migrates
-from quorum.machine.state_machine import NoticesRecovery as NoticesRecovery
 from quorum.machine.state_machine import OnDisk as OnDisk
-from quorum.machine.state_machine import RestoresInChunks as RestoresInChunks
 from quorum.machine.state_machine import SnapshotData as SnapshotData
 from quorum.machine.state_machine import StateMachine as StateMachine
-from quorum.machine.state_machine import Versioned as Versioned
 from quorum.machine.state_machine import WithoutResult as WithoutResult
 from quorum.net.link import FindsCluster as FindsCluster
 from quorum.net.link import Link as Link

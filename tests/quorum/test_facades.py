@@ -230,7 +230,7 @@ PROGRAM = """
     from quorum import *
     from quorum import aio, blocking
 
-    class Null:
+    class Null(StateMachine):
         def apply(self, entries): return [None] * len(entries)
         def snapshot(self): return b""
         def restore(self, snapshot): pass

@@ -9,7 +9,6 @@ from quorum.core import membership
 from quorum.core.extensions import readiness
 from quorum.core.state import State
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import tell_recovery
 from quorum.net.memory import MemoryLink
 from quorum.net.tcp import TcpLinks
 from quorum.pending.requests import Pending
@@ -46,7 +45,7 @@ def revisions_reused(patch):
 @broken(Named(f"{BACKUP}a_recovery_ends_sessions_and_tells_watchers"))
 def sessions_survive_recovery(patch):
     """Sessions stay open, although their newest results may be lost."""
-    patch.setattr(Sessions, "after_recovery", lambda it, *at: tell_recovery(it.machine, *at))
+    patch.setattr(Sessions, "after_recovery", lambda it, *at: it.machine.after_recovery(*at))
 
 
 @broken(Named(f"{BACKUP}a_holder_that_a_restore_has_forgotten_ends_before_the_next_begins"))

@@ -30,6 +30,7 @@ from catalog.node.feature import (
 )
 from catalog.rpc.request import answered_by, handlers_of
 from catalog.store.command import Applied, Command
+from catalog.store.machine import StoreMachine
 from catalog.store.query import Query
 from catalog.store.replica import Replica
 from catalog.store.store import Store
@@ -222,7 +223,7 @@ class ServerTask:
         try:
             async with quorum.open_server(
                 node.name,
-                db,
+                StoreMachine(db),
                 storage=setup.storage,
                 links=setup.links,
                 config=node.config.raft,

@@ -27,7 +27,7 @@ from catalog.store.command import Applied, Command, Refusal, Refuse
 from catalog.store.content import BaseTable, Content, Edit, Topic, net_changes
 from catalog.store.query import Query
 from catalog.store.schema import Schema, check_result
-from catalog.store.snapshot import HEADER, Image, Summary, image_reader, snapshot_chunks
+from catalog.store.snapshot import Image, Summary, image_reader, snapshot_chunks
 from catalog.store.transactions import Compound, parts_of
 from catalog.store.versions import describe, higher, since_of_fields
 from catalog.store.watchers import Callback, Watchers
@@ -53,7 +53,7 @@ DIGEST_INLINE_BYTES_MAX: Final = 32 * 1024
 
 
 class Store:
-    """The tables of some features; a `quorum.StateMachine`.
+    """The tables of some features, which Raft replicates as a `StoreMachine`.
 
     Commands, triggers and queries get the store as `db`, and use `db[table]`, `applied`, `clock`
     and `version`. Queries never see a part of an entry.
@@ -62,11 +62,6 @@ class Store:
         ConfigError: two tables or two commands have the same name.
 
     """
-
-    confidential = True
-    """Commands contain secrets, so `quorum` must not show them in the server's log."""
-    digest_format = HEADER
-    """Servers compare their states also during a rolling upgrade, unless this has changed."""
 
     def __init__(self, features: Sequence[Feature]) -> None:
         self.schema = Schema(features)
@@ -350,7 +345,7 @@ class Store:
         return snapshot_chunks(self._summary(), self._contents.values())
 
     def state_digest(self) -> bytes | Iterator[bytes]:
-        """See `quorum.Comparable`. A large state is encoded in a thread, like a snapshot."""
+        """Encode the state for a comparison; a large one in a thread, like a snapshot."""
         chunks = snapshot_chunks(self._summary(), self._contents.values(), compared=True)
         begun = bytearray()
         for chunk in chunks:
@@ -393,7 +388,7 @@ class Store:
         self._install(Image(self._summary(), contents))
 
     def after_recovery(self, index: int, stamp: int) -> None:
-        """See `quorum.NoticesRecovery`. All rows count as changed, so subscribers start again."""
+        """Continue after a recovery. All rows count as changed, so subscribers start again."""
         self.applied, self.clock = index, max(self.clock, stamp + self.clock_lead)
         self._writable = True
         try:

@@ -13,7 +13,7 @@ force*. These rules keep the replicas equal:
 * A server stops at an entry or a snapshot that it does not understand, and never skips one.
 
 Before the first versions are recorded, each feature of a server counts as version 1. `quorum` has
-the same rules for a state machine with a single version (`quorum.Versioned`).
+the same rules for a state machine with a single version (`StateMachine.version`).
 """
 
 from __future__ import annotations

@@ -52,14 +52,7 @@ from quorum.machine.state_machine import (
     SnapshotData,
     StateMachine,
     WithoutResult,
-    check_methods,
-    is_in_thread,
-    is_large,
-    machine_version,
-    migrate_machine,
-    prepare_restore,
-    tell_recovery,
-    upgrade_machine,
+    check_usable,
 )
 
 EXPIRED: Final = SessionEnded(
@@ -145,7 +138,7 @@ _DirectReply: TypeAlias = Callable[[], Any]
 """Produces a result without the state machine. It is called after earlier commands are applied."""
 
 
-class Sessions:
+class Sessions(StateMachine):
     """A `StateMachine` around `machine` in which sessions have their commands applied once.
 
     The limits decide what is remembered and what is refused, so they are part of the replicated
@@ -189,9 +182,11 @@ class Sessions:
         for name, value in self._limits.named().items():
             if not least.get(name, 1) <= value <= UINT_MAX:
                 raise ConfigError(f"{name} is {value}, must be at least {least.get(name, 1)}")
-        check_methods(machine)
+        check_usable(machine)
         self.machine = machine
         """The wrapped state machine, for reading."""
+        self.version, self.confidential = machine.version, machine.confidential
+        self.in_thread, self.reads_concurrently = machine.in_thread, machine.reads_concurrently
         self._clock = 0
         """The highest stamp seen, in milliseconds."""
         self._sessions: OrderedDict[int, _Session] = OrderedDict()
@@ -208,44 +203,42 @@ class Sessions:
 
     # The state machine.
 
-    @property
-    def version(self) -> int:
-        """The version of the wrapped state machine; see `Versioned`."""
-        return machine_version(self.machine)
-
     def upgrade(self, version: int) -> None:
-        """See `Versioned`."""
-        upgrade_machine(self.machine, version)
+        """See `StateMachine.upgrade`."""
+        self.machine.upgrade(version)
+
+    def migrate(self, version: int) -> None:
+        """See `StateMachine.migrate`."""
+        self.machine.migrate(version)
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """See `NoticesRecovery`. All sessions end, because their newest results may be lost."""
+        """End all sessions, because their newest results may be lost, and tell the machine."""
         self._sessions.clear()
         self._deadlines.clear()
         self._cached_bytes = 0
-        tell_recovery(self.machine, index, stamp)
+        self.machine.after_recovery(index, stamp)
 
-    def migrate(self, version: int) -> None:
-        """See `Migrates`."""
-        migrate_machine(self.machine, version)
+    def state_digest(self) -> SnapshotData:
+        """See `StateMachine.state_digest`."""
+        return self.machine.state_digest()
 
     @property
-    def state_digest(self) -> Callable[[], SnapshotData] | None:
-        """The method of the wrapped state machine, if that is `Comparable`."""
-        return getattr(self.machine, "state_digest", None)
+    def has_digest(self) -> bool:
+        """See `StateMachine.has_digest`."""
+        return self.machine.has_digest
 
     @property
     def digest_format(self) -> bytes:
-        """That of the wrapped state machine; see `Comparable`."""
-        return getattr(self.machine, "digest_format", b"")
-
-    @property
-    def in_thread(self) -> bool:
-        """That of the wrapped state machine; see `InThread`."""
-        return is_in_thread(self.machine)
+        """See `StateMachine.digest_format`."""
+        return self.machine.digest_format
 
     def is_large(self) -> bool:
-        """See `LargeState`."""
-        return is_large(self.machine)
+        """See `StateMachine.is_large`."""
+        return self.machine.is_large()
+
+    def interrupt(self) -> None:
+        """See `StateMachine.interrupt`."""
+        self.machine.interrupt()
 
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, skipping duplicates; return a result for each."""
@@ -280,12 +273,9 @@ class Sessions:
         self._put_in_place(image)
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """See `RestoresInChunks`, and `restore` for what it may raise.
-
-        If the wrapped machine has no `restore_chunks`, it receives its snapshot in one piece.
-        """
+        """See `StateMachine.restore_chunks`, and `restore` for what it may raise."""
         image, rest = self._unpack(session_image.take_table(chunks))
-        put_inside = prepare_restore(self.machine, chain((rest,), chunks))
+        put_inside = self.machine.restore_chunks(chain((rest,), chunks))
 
         def put_in_place() -> None:
             put_inside()

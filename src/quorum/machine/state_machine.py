@@ -14,7 +14,7 @@ from contextvars import Context
 from functools import partial
 from logging import WARNING
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeAlias, cast, runtime_checkable
+from typing import Any, Final, Protocol, TypeAlias, runtime_checkable
 
 from attrs import field
 
@@ -37,9 +37,28 @@ VERSIONS_MAX: Final = 10_000
 """The highest version that a machine may declare, since an upgrade passes through each one."""
 
 
-class StateMachine(Protocol):
-    """A replicated state machine that applies commands in runs (batches of consecutive entries)."""
+class StateMachine(ABC):
+    """The base class of state machines. It gets commands in runs (batches of consecutive entries).
 
+    A subclass implements `apply`, `snapshot` and `restore`. Everything else has a default.
+    """
+
+    version: int = 1
+    """The highest version of commands that the machine understands; it understands all before it.
+    See `Server.upgrade` for rolling upgrades."""
+
+    in_thread: bool = False
+    """True gives a slow machine one thread for all its calls, so that heartbeats continue. Read it
+    only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands
+    raise `Overloaded`."""
+
+    reads_concurrently: bool = False
+    """True lets `Server.look` use other threads than `in_thread`, and wait for no command."""
+
+    confidential: bool = False
+    """True if commands contain secrets, which log messages must not show."""
+
+    @abstractmethod
     def apply(self, entries: Entries) -> Sequence[Any]:
         """Apply a run of commands, in order; return one result for each.
 
@@ -48,8 +67,8 @@ class StateMachine(Protocol):
         are split differently on different replicas, so a result may depend on the commands and
         their order only, never on where a run begins.
         """
-        ...
 
+    @abstractmethod
     def snapshot(self) -> SnapshotData:
         """Return the whole state, from which `restore` can rebuild an equal state machine.
 
@@ -59,52 +78,43 @@ class StateMachine(Protocol):
         references to immutable data (copy on write). Chunk boundaries do not matter. An error in it
         stops the server, as one from here does.
         """
-        ...
 
+    @abstractmethod
     def restore(self, snapshot: bytes) -> None:
         """Replace the state by a snapshot that some replica took."""
-        ...
 
-
-@runtime_checkable
-class RestoresInChunks(Protocol):
-    """An optional interface of a `StateMachine` that restores large snapshots incrementally."""
+    # Large and slow machines.
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
         """Build a new state from a snapshot, and return a function that installs it.
 
-        This is called instead of `restore`, in a worker thread, while readers look at the machine:
-        it must not touch the present state. The returned function is called in the server's own
-        thread. Chunk boundaries may differ from those of `snapshot`.
+        Override this to restore a large snapshot incrementally; by default `restore` gets all of
+        it. This is called in a worker thread, while readers look at the machine: it must not touch
+        the present state. The returned function is called where commands are applied. Chunk
+        boundaries may differ from those of `snapshot`.
         """
-        ...
+        return partial(self.restore, b"".join(chunks))
 
+    def is_large(self) -> bool:
+        """Return whether `snapshot` and `state_digest` would block the event loop for too long.
 
-@runtime_checkable
-class Versioned(Protocol):
-    """An optional interface of a `StateMachine` whose commands change between releases.
+        They are then called in a forked child process, or in a thread while nothing is applied (see
+        `Config.fork`). So they must only read memory, and change nothing.
+        """
+        return False
 
-    A machine without it is at version 1. See `Server.upgrade` for rolling upgrades.
-    """
+    def interrupt(self) -> None:
+        """End the call under way in the machine's thread. A stopping server's loop calls this."""
 
-    @property
-    def version(self) -> int:
-        """The highest version of commands that it understands; it understands all before it."""
-        ...
+    # Releases and recovery.
 
     def upgrade(self, version: int) -> None:
         """Switch to the behaviour of this version. A new state machine starts at version 1.
 
         Called at the same entry on every replica, once for each version. It is also called before
         `restore`, for each version up to that of the snapshot. So it should only select the rules:
-        change the state in `Migrates.migrate`.
+        change the state in `migrate`.
         """
-        ...
-
-
-@runtime_checkable
-class Migrates(Protocol):
-    """An optional interface of a `Versioned` machine whose state changes at an upgrade."""
 
     def migrate(self, version: int) -> None:
         """Convert the state from the version before to this one, deterministically.
@@ -112,12 +122,6 @@ class Migrates(Protocol):
         Called after `upgrade`, at the same entry on every replica, and exactly once for each
         version: in order if versions are skipped, and never for a snapshot that has the change.
         """
-        ...
-
-
-@runtime_checkable
-class NoticesRecovery(Protocol):
-    """An optional interface of a `StateMachine` that hands out numbers, or promises to clients."""
 
     def after_recovery(self, index: Index, stamp: int) -> None:
         """Prepare the state for a cluster that was recovered, or restored from a backup.
@@ -127,53 +131,33 @@ class NoticesRecovery(Protocol):
         twice. `stamp` is the cluster time in milliseconds. It is called on one server, before it
         serves requests; the others receive the resulting state.
         """
-        ...
 
-
-class Comparable(Protocol):
-    """An optional interface of a `StateMachine` whose replicas are compared while they run.
-
-    If equal states always have equal snapshots, `state_digest = snapshot` is enough. A release that
-    encodes the state in another way sets the attribute `digest_format` to other bytes: only digests
-    of the same format are compared.
-    """
+    # The comparison of replicas.
 
     def state_digest(self) -> SnapshotData:
         """Return bytes that are equal on two replicas exactly if their states are.
 
-        They may be the state itself or a hash of it, whole or in chunks as from `snapshot`. They
-        must not depend on a restart, or on whether a snapshot was restored. The longer this takes,
-        the less often it is called.
+        Replicas are compared while they run if the class overrides this. If equal states always
+        have equal snapshots, `state_digest = snapshot` is enough.
+
+        The bytes may be the state itself or a hash of it, whole or in chunks as from `snapshot`.
+        They must not depend on a restart, or on whether a snapshot was restored. The longer this
+        takes, the less often it is called.
         """
-        ...
+        return b""
 
+    @property
+    def has_digest(self) -> bool:
+        """True if replicas are compared. Only a wrapper of another machine overrides this."""
+        return type(self).state_digest is not StateMachine.state_digest
 
-class LargeState(Protocol):
-    """An optional interface of a `StateMachine` that cannot make its snapshot quickly."""
+    @property
+    def digest_format(self) -> bytes:
+        """The name of the digest's encoding: only digests of the same format are compared.
 
-    def is_large(self) -> bool:
-        """Return whether `snapshot` and `state_digest` would block the event loop for too long.
-
-        They are then called in a forked child process, or in a thread while nothing is applied (see
-        `Config.fork`). So they must only read memory, and change nothing.
+        A release that encodes the state in another way sets this class attribute to other bytes.
         """
-        ...
-
-
-class InThread(Protocol):
-    """An optional interface of a `StateMachine`, or of a replicated object, that may be slow.
-
-    All its methods are then called in one thread of its own, so that heartbeats continue. Read it
-    only through `Server.look`. While it is more than `Config.unapplied_bytes_max` behind, commands
-    raise `Overloaded`.
-
-    A machine may also have the attribute `reads_concurrently = True`, so that `Server.look` uses
-    other threads and waits for no command. And it may have a method `interrupt()`, which the event
-    loop calls when the server stops, to end the call under way.
-    """
-
-    in_thread: bool
-    """Set this class attribute to True."""
+        return b""
 
 
 @runtime_checkable
@@ -181,9 +165,9 @@ class OnDisk(Protocol):
     """An optional interface of a `StateMachine` that keeps its state in files of its own.
 
     A restart applies only the entries that it lacks, and the log is compacted without a snapshot.
-    It runs `InThread`. It must store `entries.last` atomically with the changes of each `apply`. A
-    crash may lose the newest runs, up to the last `sync`. `restore` must be atomic too; implement
-    `RestoresInChunks` if a snapshot does not fit into memory.
+    It runs in a thread. It must store `entries.last` atomically with the changes of each `apply`. A
+    crash may lose the newest runs, up to the last `sync`. `restore` must be atomic too; override
+    `restore_chunks` if a snapshot does not fit into memory.
     """
 
     def open(self, directory: Path | None) -> Index:
@@ -215,58 +199,28 @@ class OnDisk(Protocol):
         ...
 
 
-def is_in_thread(machine: object) -> bool:
-    """Return whether a machine asks to run `InThread`."""
-    return getattr(machine, "in_thread", False) is True
-
-
-def as_comparable(machine: StateMachine) -> Comparable | None:
-    """Return the machine if it is `Comparable`."""
-    return cast("Comparable", machine) if getattr(machine, "state_digest", None) else None
-
-
-def is_large(machine: object) -> bool:
-    """Return whether a machine has a `LargeState` at the moment."""
-    method = getattr(machine, "is_large", None)
-    return callable(method) and bool(method())
-
-
-def check_methods(machine: StateMachine) -> None:
-    """Raise `ConfigError` if a method of `StateMachine` is missing or async."""
+def check_usable(machine: object) -> None:
+    """Raise `ConfigError` unless this is a `StateMachine` that a server can run."""
     if isinstance(machine, type):
         raise ConfigError(f"the machine is the class {machine.__name__}: give an object of it")
-    for name in ("apply", "snapshot", "restore", "command"):
-        method = getattr(machine, name, None)
-        if inspect.iscoroutinefunction(method):
+    kind = type(machine).__name__
+    if not isinstance(machine, StateMachine):
+        raise ConfigError(
+            f"{kind} does not inherit from quorum.StateMachine; nothing was started: write `class "
+            f"{kind}(quorum.StateMachine)`, or use `open_replica` if it has `@command` methods"
+        )
+    inherited = {*vars(StateMachine), *vars(CommandMachine)}
+    for name in sorted(inherited):
+        if inspect.iscoroutinefunction(getattr(type(machine), name, None)):
             raise ConfigError(
-                f"{type(machine).__name__}.{name} is async, but a machine cannot wait: do the "
-                "slow work first, then propose a command with its result"
+                f"{kind}.{name} is async, but a machine cannot wait: do the slow work first, then "
+                "propose a command with its result"
             )
-        if method is None and name != "command":
-            raise ConfigError(f"{type(machine).__name__} has no `{name}`: see quorum.StateMachine")
-
-
-def machine_version(machine: StateMachine) -> int:
-    """Return the highest version of commands that a machine understands."""
-    return machine.version if isinstance(machine, Versioned) else 1
-
-
-def upgrade_machine(machine: StateMachine, version: int) -> None:
-    """Switch a state machine to a version, if it is `Versioned`."""
-    if isinstance(machine, Versioned):
-        machine.upgrade(version)
-
-
-def tell_recovery(machine: StateMachine, index: Index, stamp: int) -> None:
-    """Call `NoticesRecovery.after_recovery`, if the state machine has it."""
-    if isinstance(machine, NoticesRecovery):
-        Context().run(machine.after_recovery, index, stamp)  # as for commands
-
-
-def migrate_machine(machine: StateMachine, version: int) -> None:
-    """Convert the state of a machine to a version, if it `Migrates`."""
-    if isinstance(machine, Migrates):
-        machine.migrate(version)
+    if type(machine.version) is not int or not 1 <= machine.version <= VERSIONS_MAX:
+        raise ConfigError(
+            f"{kind}.version is {machine.version!r:.100}, must be at least 1 and at most "
+            f"{VERSIONS_MAX}: number the versions of its commands 1, 2, 3 and so on"
+        )
 
 
 def switch_version(machine: StateMachine, present: int, version: int, index: Index) -> None:
@@ -274,8 +228,8 @@ def switch_version(machine: StateMachine, present: int, version: int, index: Ind
     check_version(machine, version, index)
     for each in range(present + 1, version + 1):
         # As for commands, an empty context hides context variables, such as that of `decimal`.
-        Context().run(upgrade_machine, machine, each)
-        Context().run(migrate_machine, machine, each)
+        Context().run(machine.upgrade, each)
+        Context().run(machine.migrate, each)
 
 
 def resume_version(machine: StateMachine, version: int, index: Index) -> None:
@@ -286,10 +240,10 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
     """
     check_version(machine, version, index)
     if version == 1:
-        upgrade_machine(machine, version)
+        machine.upgrade(version)
     for each in range(2, version + 1):
         try:
-            Context().run(upgrade_machine, machine, each)
+            Context().run(machine.upgrade, each)
         except Exception as error:  # noqa: BLE001 - see above
             raise_if_local(error)
             log_event(
@@ -297,7 +251,7 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
                 "upgrade_before_restore",
                 "the state machine raised %(error)s in `upgrade(%(version)d)`, before its snapshot "
                 "was restored. The server goes on with the snapshot: move changes of the state "
-                "from `upgrade` to `migrate` (see quorum.Migrates)",
+                "from `upgrade` to `migrate` (see quorum.StateMachine)",
                 error=repr(error),
                 version=each,
             )
@@ -305,17 +259,11 @@ def resume_version(machine: StateMachine, version: int, index: Index) -> None:
 
 def check_version(machine: StateMachine, version: int, index: Index) -> None:
     """Raise `MachineTooOld` if a machine does not support the version at entry `index`."""
-    understood = machine_version(machine)
-    if understood > VERSIONS_MAX:
-        raise ConfigError(
-            f"the machine's version is {understood}, must be at most {VERSIONS_MAX}: number the "
-            "versions 1, 2, 3 and so on"
-        )
-    if version > understood:
+    if version > machine.version:
         raise MachineTooOld(
             f"from entry {index} on the cluster uses version {version} of the machine's commands, "
-            f"the machine here understands version {understood}: this server stops, nothing was "
-            "applied with the wrong version; install the newer release, then restart it"
+            f"the machine here understands version {machine.version}: this server stops, nothing "
+            "was applied with the wrong version; install the newer release, then restart it"
         )
 
 
@@ -354,7 +302,7 @@ def succeeded(result: Any) -> Any:
     raise AppliedWithoutResult(result.reason)
 
 
-class CommandMachine(ABC):
+class CommandMachine(StateMachine):
     """A state machine that applies one command at a time. It is simpler, but a little slower.
 
     An exception from `command` becomes a `Failed` result, the same on every replica, and does not
@@ -367,14 +315,6 @@ class CommandMachine(ABC):
     def command(self, entry: Entry) -> Any:
         """Apply one command (`entry.payload`) and return its result."""
 
-    @abstractmethod
-    def snapshot(self) -> SnapshotData:
-        """See `StateMachine.snapshot`."""
-
-    @abstractmethod
-    def restore(self, snapshot: bytes) -> None:
-        """See `StateMachine.restore`."""
-
     def apply(self, entries: Entries) -> Sequence[Any]:
         """See `StateMachine.apply`."""
         return [self._attempt(entry) for entry in entries]
@@ -386,20 +326,9 @@ class CommandMachine(ABC):
             return Failed(describe(error))
 
 
-def prepare_restore(machine: StateMachine, chunks: Iterator[bytes]) -> Callable[[], None]:
-    """Do what `RestoresInChunks.restore_chunks` does, for any state machine."""
-    if isinstance(machine, RestoresInChunks):
-        return machine.restore_chunks(chunks)
-    return partial(machine.restore, b"".join(chunks))
-
-
 def restore_bytes(machine: StateMachine, snapshot: bytes) -> None:
-    """Restore a state machine, with `restore_chunks` if it has that method."""
-    if isinstance(machine, RestoresInChunks):
-        pieces = (snapshot[at : at + 1000] for at in range(0, len(snapshot), 1000))
-        machine.restore_chunks(pieces)()
-    else:
-        machine.restore(snapshot)
+    """Restore a state machine as a server does, but from small chunks."""
+    machine.restore_chunks(snapshot[at : at + 1000] for at in range(0, len(snapshot), 1000))()
 
 
 def snapshot_bytes(machine: StateMachine) -> bytes:

@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
+from functools import partial, singledispatch
 from math import inf
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, get_args, get_origin
@@ -40,7 +40,7 @@ from quorum.core.messages import Entries, Index
 from quorum.errors import ConfigError, MachineTooOld
 from quorum.machine.local_errors import raise_if_local
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import Failed, WithoutResult, is_in_thread
+from quorum.machine.state_machine import Failed, StateMachine, WithoutResult
 from quorum.objects.commands import (
     ARGUMENT_DEPTH_MAX,
     Command,
@@ -67,11 +67,8 @@ _ENVELOPE_DEPTH = 8
 """Levels that the encoding of a call may add to those of its arguments."""
 
 
-class Replicated(Generic[S]):
+class Replicated(StateMachine, Generic[S]):
     """A `StateMachine` that applies commands by calling the methods of an object."""
-
-    reads_concurrently = False
-    """See `InThread`."""
 
     def __init__(self, state: S, *, call_bytes_max: float = inf) -> None:
         """Wrap an object in its initial state. No schema makes a call exceed `call_bytes_max`.
@@ -94,8 +91,7 @@ class Replicated(Generic[S]):
         """The cluster's version at the last applied entry."""
         self.schema: SchemaInForce | None = None
         """The schema that the cluster has recorded; None before the version's first command."""
-        self.in_thread = is_in_thread(type(state))
-        """See `InThread`."""
+        self.in_thread = getattr(type(state), "in_thread", False) is True
         self._call_bytes_max = call_bytes_max
         self._commands = _commands(state, (), self.state_type)
         if not self._commands:
@@ -112,6 +108,10 @@ class Replicated(Generic[S]):
         """The schemas of this release."""
         self.migrations = list(_migrations(state, ()))
         """The version, path and method of each migration, in the order in which they run."""
+        self.version = max(
+            [command.version for _, command in self._commands.values()]
+            + [version for version, _, _ in self.migrations]
+        )
 
     def encode_call(
         self, path: Path, command: Command, args: Sequence[Any], kwargs: Mapping[str, Any]
@@ -183,25 +183,19 @@ class Replicated(Generic[S]):
 
     # The state machine.
 
-    @property
-    def version(self) -> int:
-        """See `Versioned`: the highest version that a command or a migration declares."""
-        versions = [command.version for _, command in self._commands.values()]
-        return max(versions + [version for version, _, _ in self.migrations])
-
     def upgrade(self, version: int) -> None:
-        """See `Versioned`. The next command records the schema of the new version."""
+        """Switch to a version. The next command records the schema of the new version."""
         if version != self.in_force:
             self.in_force, self.schema = version, None
 
     def migrate(self, version: int) -> None:
-        """See `Migrates`."""
+        """See `StateMachine.migrate`."""
         for due, path, method in self.migrations:
             if due == version:
                 method(part_of(self.state, path))
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """See `NoticesRecovery`: call `_after_recovery(at)` of the object and of all objects in it.
+        """Call `_after_recovery(at)` of the object and of all objects in it.
 
         That may change a part which the release of the backup did not have. The new cluster then
         records a schema of its own, as after a bootstrap.
@@ -225,18 +219,18 @@ class Replicated(Generic[S]):
         return self._snapshots.take(self.state, self.schema, strict=self.version > self.in_force)
 
     def state_digest(self) -> bytes:
-        """See `Comparable`: the fields of the schema in force, which all releases write alike."""
+        """Encode the fields of the schema in force, which all releases write alike."""
         return self._snapshots.encode_shared(self.state, self.schema)
 
     @property
     def digest_format(self) -> bytes:
-        """See `Comparable`: this release's own schema, if it cannot write the one in force."""
+        """This release's own schema, if it cannot write the one in force."""
         if self.schema is not None and not self.schema.has_unknown_fields:
             return b""
         return encode_schemas({STATE: self.schemas[STATE]})
 
     def is_large(self) -> bool:
-        """See `LargeState`."""
+        """See `StateMachine.is_large`."""
         return has_more_values(self.state, INLINE_VALUES_MAX)
 
     def restore(self, snapshot: bytes) -> None:
@@ -244,7 +238,7 @@ class Replicated(Generic[S]):
         self.restore_chunks(iter((snapshot,)))()
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """See `RestoresInChunks`."""
+        """See `StateMachine.restore_chunks`."""
         return partial(self._install, *self._snapshots.read(chunks))
 
     # Helpers.
@@ -323,14 +317,12 @@ class Replicated(Generic[S]):
         return self._encode_result(name, command, result)
 
 
+@singledispatch
 def with_sessions(state: object, *, call_bytes_max: float = inf, **limits: int) -> Sessions:
     """Return the state machine for an object with commands. Its `machine` is a `Replicated`.
 
-    A `quorum.sqlite.Database` makes its own.
+    `quorum.sqlite` registers another one for a `Database`.
     """
-    if make := getattr(state, "_state_machine", None):
-        machine: Sessions = make(call_bytes_max=call_bytes_max, **limits)
-        return machine
     return Sessions(Replicated(state, call_bytes_max=call_bytes_max), **limits)
 
 

@@ -20,6 +20,7 @@ import sqlite3
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from quorum.machine.sessions import Sessions
+from quorum.objects.replicated_object import with_sessions
 from quorum.sqlite.machine import DatabaseMachine, bound
 
 __all__ = ["Database"]
@@ -57,9 +58,10 @@ class Database:
         self.db.backup(copy)
         return bound(self, copy)
 
-    def _state_machine(self, **limits: Any) -> Sessions:
-        """See `quorum.objects.replicated_object.with_sessions`."""
-        return DatabaseMachine(self, self.schema, **limits)
+
+@with_sessions.register
+def _database_machine(state: Database, **limits: Any) -> Sessions:
+    return DatabaseMachine(state, state.schema, **limits)
 
 
 class _Copy(sqlite3.Connection):

@@ -117,8 +117,6 @@ class _Commands(Replicated[Any]):
 class DatabaseMachine(StoredSessions):
     """An `OnDisk` state machine with sessions, for one `Database`."""
 
-    reads_concurrently = True
-
     def __init__(
         self, state: object, schema: str, *, call_bytes_max: float = inf, **limits: int
     ) -> None:
@@ -164,7 +162,7 @@ class DatabaseMachine(StoredSessions):
         return write
 
     def interrupt(self) -> None:
-        """See `InThread`."""
+        """See `StateMachine.interrupt`."""
         if self._files is not None:
             self._writer.abort()
 
@@ -182,14 +180,14 @@ class DatabaseMachine(StoredSessions):
         return results
 
     def migrate(self, version: int) -> None:
-        """See `Migrates`."""
+        """See `StateMachine.migrate`."""
         self._change(f"version {version}", partial(super().migrate, version))
         self._set(_Key.VERSION, version)
         if not self._commands.files.is_durable:  # else `sync` follows
             self._commit(0)
 
     def after_recovery(self, index: Index, stamp: int) -> None:
-        """See `NoticesRecovery`."""
+        """See `StateMachine.after_recovery`."""
         self._change(f"recovery {index}", partial(super().after_recovery, index, stamp))
         self._writer.run("DELETE FROM quorum_state WHERE key < 0")
         self._commit(index)
@@ -208,7 +206,7 @@ class DatabaseMachine(StoredSessions):
         self.restore_chunks(iter((snapshot,)))()
 
     def restore_chunks(self, chunks: Iterator[bytes]) -> Callable[[], None]:
-        """See `RestoresInChunks`."""
+        """See `StateMachine.restore_chunks`."""
         self._commands.files.receive(chunks)
 
         def install() -> None:
@@ -218,11 +216,11 @@ class DatabaseMachine(StoredSessions):
         return install
 
     def is_large(self) -> bool:
-        """See `LargeState`. A connection must not be used in a forked process."""
+        """Return False: a connection must not be used in a forked process."""
         return False
 
     def state_digest(self) -> SnapshotData:
-        """See `Comparable`: all tables and rows, however they are laid out in the file."""
+        """Encode all tables and rows, however they are laid out in the file."""
         files, stack = self._commands.files, ExitStack()
         chunks = _content(stack.enter_context(files.reading()), stack)
         return chunks if files.is_durable else b"".join(chunks)

@@ -16,7 +16,6 @@ from quorum.machine.result_codec import encode
 from quorum.machine.state_machine import (
     OnDisk,
     StateMachine,
-    as_comparable,
     restore_bytes,
     snapshot_bytes,
 )
@@ -40,8 +39,8 @@ def opened(machine: StateMachine) -> StateMachine:
 
 def state_bytes(machine: StateMachine) -> bytes:
     """Return bytes that are equal for equal states. The files of a machine on disk are not."""
-    if isinstance(machine, OnDisk) and (comparable := as_comparable(machine)) is not None:
-        data = comparable.state_digest()
+    if isinstance(machine, OnDisk) and machine.has_digest:
+        data = machine.state_digest()
         return data if isinstance(data, bytes) else b"".join(data)
     return snapshot_bytes(machine)
 

@@ -10,7 +10,6 @@ from quorum.errors import MachineFailed
 from quorum.machine.state_machine import (
     OnDisk,
     StateMachine,
-    machine_version,
     restore_bytes,
     resume_version,
     snapshot_bytes,
@@ -61,8 +60,8 @@ def check_upgrade(
     """
     before, after = _machine(old), _machine(new)
     problems = []
-    if machine_version(after) < machine_version(before):
-        problems.append(f"the version is lower than {machine_version(before)}: keep declarations")
+    if after.version < before.version:
+        problems.append(f"the version is lower than {before.version}: keep declarations")
     if (older := _object_of(before)) and (newer := _object_of(after)):
         problems += dict.fromkeys(_unsafe_changes(older, newer))
     if not problems:
@@ -154,7 +153,7 @@ def _rehearse(
 ) -> Iterator[str]:
     """Run both releases at the version of the old one, and then upgrade the new one."""
     before, after = _machine(old), _machine(new)
-    version = machine_version(before)
+    version = before.version
     for machine in (before, after):
         resume_version(machine, 1, 0)
         switch_version(machine, 1, version, 0)
@@ -172,15 +171,15 @@ def _rehearse(
                 f"{version + 1} (see `changed` of `quorum.command`)"
             )
             return
-    switch_version(after, version, machine_version(after), len(commands) + 1)
-    _restored(new, machine_version(after), snapshot_bytes(after))
+    switch_version(after, version, after.version, len(commands) + 1)
+    _restored(new, after.version, snapshot_bytes(after))
 
 
 def _are_alike(
     before: StateMachine, after: StateMachine, old: Callable[[], Any], new: Callable[[], Any]
 ) -> bool:
     """Return whether both states survive the other release, and are equal for the old one."""
-    version, ours = machine_version(before), snapshot_bytes(before)
+    version, ours = before.version, snapshot_bytes(before)
     if _object_of(after) and state_bytes(after) != state_bytes(before):
         return False
     snapshots = snapshot_bytes(after), snapshot_bytes(_restored(new, version, ours))

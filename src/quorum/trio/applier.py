@@ -31,7 +31,7 @@ from quorum.errors import MachineFailed, SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.session_requests import without_envelope
 from quorum.machine.state_machine import (
-    RestoresInChunks,
+    StateMachine,
     resume_version,
     switch_version,
 )
@@ -320,18 +320,19 @@ class Applier:
             )
         seconds = perf_counter() - began
         if seconds > SLOW_SECONDS and not self._is_threaded:
-            confidential = getattr(self._machine, "confidential", False)
             log_event(
                 WARNING,
                 "slow_apply",
                 "the state machine took %(seconds).1f s for entries %(first)d to %(last)d "
                 "(%(command).80r), and this server did nothing else meanwhile, heartbeats "
                 "included: do slow work before a command is proposed, or give the machine a "
-                "thread (see quorum.InThread)",
+                "thread (see StateMachine.in_thread)",
                 seconds=seconds,
                 first=run.first,
                 last=run.last,
-                command="not shown" if confidential else without_envelope(run.payloads[0]),
+                command="not shown"
+                if self._machine.confidential
+                else without_envelope(run.payloads[0]),
             )
         return results
 
@@ -385,9 +386,9 @@ class Applier:
             self._host.sync(mark.index)
 
         machine = self._machine
-        if isinstance(machine, RestoresInChunks):
+        if type(machine).restore_chunks is not StateMachine.restore_chunks:
             put_in_place = await trio.to_thread.run_sync(machine.restore_chunks, chunks())
-        else:
+        else:  # a thread would have nothing to do
             put_in_place = partial(machine.restore, await snapshot.read(0, snapshot.size))
         await self._host.call(finish)
 

@@ -26,7 +26,7 @@ from quorum.core.messages import DIGEST_BYTES, Digest, Entries, Index, Kind, Sna
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
 from quorum.machine.environment import describe_environment
-from quorum.machine.state_machine import Comparable, SnapshotData, is_large
+from quorum.machine.state_machine import SnapshotData
 from quorum.trio.inbox import Inbox
 from quorum.trio.machine_host import MachineHost
 from quorum.trio.offloader import Offloader
@@ -55,7 +55,6 @@ class DigestTaker:
 
     def __init__(
         self,
-        machine: Comparable,
         host: MachineHost,
         offloader: Offloader,
         inbox: Inbox,
@@ -64,8 +63,8 @@ class DigestTaker:
         has_peers: Callable[[], bool],
     ) -> None:
         """With `every` above 0, also take a digest at each multiple of it, in the event loop."""
-        self._machine, self._host = machine, host
-        self._read = machine.state_digest
+        self._machine, self._host = host.machine, host
+        self._read = host.machine.state_digest
         self._offloader = offloader
         self._inbox = inbox
         self._every = every
@@ -157,13 +156,13 @@ class DigestTaker:
         self._newest, self._changed, self._ended = None, False, inf
         began, cpu_began = perf_counter(), thread_time()
         try:
-            encoding = crc32(getattr(self._machine, "digest_format", b""))
+            encoding = crc32(self._machine.digest_format)
             digest = Digest(self._index, b"", self._start, self._results % (1 << 64), encoding)
             if self._host.thread is not None:
                 data = await self._host.call(self._read)
                 chunks = _cancellable((data,) if isinstance(data, bytes) else data)
                 nursery.start_soon(self._finish, digest, partial(_hash, chunks), began)
-            elif not self._every and is_large(self._machine):
+            elif not self._every and self._machine.is_large():
                 hashed = await self._offloader.run(lambda: _hash(self._read()))
                 nursery.start_soon(self._finish, digest, partial(_join, hashed), began)
             elif isinstance(data := self._read(), bytes):

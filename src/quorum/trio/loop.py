@@ -51,7 +51,6 @@ from quorum.core.messages import (
 from quorum.core.raft import Raft
 from quorum.errors import QuorumError, Stopped
 from quorum.log import log_event
-from quorum.machine.state_machine import as_comparable
 from quorum.net.link import FindsCluster, Link
 from quorum.pending.futures import MakeError
 from quorum.storage import IncomingSnapshot, Storage, StoredSnapshot
@@ -95,9 +94,8 @@ class Loop:
         self.pending.on_request = self._on_request
         self.pending.silent_voters = lambda: core.statistics().silent
         offloader, digests = Offloader(fork=config.fork), None
-        if (comparable := as_comparable(host.machine)) is not None:
+        if host.machine.has_digest:
             digests = DigestTaker(
-                comparable,
                 host,
                 offloader,
                 self.inbox,

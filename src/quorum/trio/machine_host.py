@@ -1,7 +1,7 @@
 """Decides where a state machine runs, and where it keeps its state.
 
 An ordinary machine runs in the event loop, and its snapshots are in the storage. One that is
-`InThread` has a thread of its own, which makes all calls in order.
+`in_thread` has a thread of its own, which makes all calls in order.
 
 One that is `OnDisk` has a thread too, and keeps its state in a folder of the data directory. In
 place of a snapshot the storage gets a *checkpoint*: a few bytes that say that the machine has made
@@ -31,7 +31,7 @@ from quorum.core.log import Log
 from quorum.core.messages import Index, SnapshotMark
 from quorum.errors import ConfigError, MachineFailed, QuorumError, SnapshotFailed, StorageError
 from quorum.machine.sessions import Sessions
-from quorum.machine.state_machine import OnDisk, StateMachine, is_in_thread
+from quorum.machine.state_machine import OnDisk, StateMachine
 from quorum.storage import Storage, StoredSnapshot
 from quorum.storage.disk import RealDisk
 from quorum.storage.worker_thread import WorkerThread
@@ -77,7 +77,7 @@ class MachineHost:
         """The last entry that a machine on disk has. Only its thread changes this."""
         self.directory: Path | None = None
         """The folder of a machine on disk; None if its snapshots are in the storage."""
-        self.thread = WorkerThread("state machine") if is_in_thread(machine) else None
+        self.thread = WorkerThread("state machine") if machine.in_thread else None
         self._on_disk = machine if isinstance(machine, OnDisk) else None
         self._readers = trio.CapacityLimiter(READERS_MAX)
         self._exports = count()
@@ -136,8 +136,7 @@ class MachineHost:
         """Interrupt the call under way, if the machine can, and close a machine on disk."""
         if self.thread is None:
             return self._close()
-        if interrupt := getattr(self.machine, "interrupt", None):
-            interrupt()
+        self.machine.interrupt()
         closing = self.thread.start(self._close)
         self.thread.close()
         with trio.move_on_after(CLOSE_SECONDS_MAX, shield=True):
@@ -165,7 +164,7 @@ class MachineHost:
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function that only reads a machine that has a thread."""
         assert self.thread is not None
-        if getattr(self.machine, "reads_concurrently", False):
+        if self.machine.reads_concurrently:
             return await trio.to_thread.run_sync(
                 function, abandon_on_cancel=True, limiter=self._readers
             )

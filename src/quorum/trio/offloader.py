@@ -1,6 +1,6 @@
 """Reads the whole state of a large machine outside the event loop, so that heartbeats continue.
 
-Commands change such a state in place (see `LargeState`). A forked child process sees it as it was,
+Commands change such a state in place (see `is_large`). A forked child process sees it as it was,
 so commands continue meanwhile. Where forking is switched off or unsafe, a thread reads the state
 itself, and no command is applied until it is done.
 """

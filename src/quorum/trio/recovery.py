@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+from contextvars import Context
 from logging import WARNING
 from time import time_ns
 
@@ -21,7 +22,7 @@ from quorum.core.log import Log
 from quorum.core.messages import Entries, Index, Kind, Members, NodeId, SnapshotMark
 from quorum.errors import ConfigError, MachineFailed, StorageError
 from quorum.log import log_event
-from quorum.machine.state_machine import SnapshotData, tell_recovery
+from quorum.machine.state_machine import SnapshotData
 from quorum.storage import Storage
 from quorum.trio.applier import Applier
 from quorum.trio.counters import Counters
@@ -83,7 +84,7 @@ async def finish_recovery(
 
     def tell() -> SnapshotData:
         if not is_told:
-            tell_recovery(host.machine, mark.index, mark.stamp)
+            Context().run(host.machine.after_recovery, mark.index, mark.stamp)  # as for commands
         host.sync(mark.index)
         return host.machine.snapshot() if host.directory is None else CHECKPOINT
 

@@ -149,7 +149,7 @@ class Replica(Generic[S]):
     async def look(
         self, question: Callable[Concatenate[S, P], R], *args: P.args, **kwargs: P.kwargs
     ) -> R:
-        """Like `peek`, but outside the event loop if the object is `InThread` or a `Database`."""
+        """Like `peek`, but outside the event loop if the object is `in_thread` or a `Database`."""
         if not self._session.machine.in_thread:
             return self._ask(question, args, kwargs)
         return await self.server.look(partial(self._ask, question, args, kwargs))

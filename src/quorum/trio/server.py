@@ -26,9 +26,8 @@ from quorum.errors import ChangeRefused, ConfigError, DiskStalled, NotLeader, Qu
 from quorum.log import log_event
 from quorum.machine.state_machine import (
     StateMachine,
-    check_methods,
+    check_usable,
     check_version,
-    machine_version,
     resume_version,
     succeeded,
 )
@@ -119,7 +118,7 @@ class Server:
     async def look(self, function: Callable[[], T]) -> T:
         """Call a function between two runs of commands, and return its result.
 
-        So it sees the state machine at one moment. For a machine that is `InThread` it runs outside
+        So it sees the state machine at one moment. If the machine is `in_thread`, it runs outside
         the event loop, and may be slow. After `read_barrier` the read is linearizable.
         """
         if self._loop.host.thread is None:
@@ -207,7 +206,7 @@ class Server:
         return await self.change_members(wanted, expected=statistics.members_index)
 
     async def upgrade(self, version: int) -> None:
-        """Switch the cluster to this version of the state machine (see `Versioned`).
+        """Switch the cluster to this version of the state machine (`StateMachine.version`).
 
         Raises `ChangeRefused` unless the machines of all members and learners understand the
         version; its text names those that do not. The switch is complete when this returns, and
@@ -472,9 +471,9 @@ async def open_server(
     default it does. After `timeout` seconds a read raises `Unavailable`, and a command or a change
     `Indeterminate`.
 
-    The servers compare the states of a `Comparable` machine from time to time. In tests, `check=1`
-    takes a digest after every entry, so that a difference is reported with its exact entry. A
-    higher number takes one at each multiple. These digests block the event loop.
+    The servers compare the states of a machine with a `state_digest` from time to time. In tests,
+    `check=1` takes a digest after every entry, so that a difference is reported with its exact
+    entry. A higher number takes one at each multiple. These digests block the event loop.
     """
     require_trio("quorum")
     loop: Loop | None = None
@@ -482,7 +481,7 @@ async def open_server(
     problem: Exception | None = None
     try:
         _check_names(id, storage, links)
-        check_methods(machine)
+        check_usable(machine)
         host = MachineHost(machine)
         await host.call(lambda: resume_version(machine, 1, 0))
         found = await storage.load()
@@ -496,7 +495,7 @@ async def open_server(
             config,
             now=trio.current_time(),
             random=random or Random(),
-            machine_version=machine_version(machine),
+            machine_version=machine.version,
             searching=isinstance(links, FindsCluster),
             applied=kept.index if kept else 0,
         )

@@ -1,7 +1,7 @@
 """Takes snapshots of the state machine and saves them, while commands are applied.
 
 `StateMachine.snapshot` is called between two runs of commands, and the event loop is blocked
-meanwhile. A machine that returns chunks makes them in a thread of the storage, and a `LargeState`
+meanwhile. A machine that returns chunks makes them in a thread of the storage, and a large state
 is read by the `Offloader`. A snapshot that cannot be taken or saved stops nothing: the log keeps
 everything since the last one, the error is logged, and the server tries again after a pause.
 
@@ -23,7 +23,7 @@ from quorum.core.messages import SnapshotMark
 from quorum.errors import SnapshotFailed, StorageError
 from quorum.log import log_event
 from quorum.machine.child_process import ChildLost
-from quorum.machine.state_machine import SnapshotData, is_large, snapshot_bytes
+from quorum.machine.state_machine import SnapshotData, snapshot_bytes
 from quorum.pending.futures import MakeError
 from quorum.storage import Storage
 from quorum.trio.counters import Counters
@@ -116,7 +116,7 @@ class SnapshotTaker:
         try:
             if self._host.thread is not None:
                 snapshot = await self._host.call(self._machine.snapshot)
-            elif is_large(self._machine):
+            elif self._machine.is_large():
                 snapshot = await self._offloader.run(partial(snapshot_bytes, self._machine))
             else:
                 snapshot = self._take_inline()

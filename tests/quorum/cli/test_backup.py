@@ -17,7 +17,6 @@ from quorum.batteries import Changes, ChangesLost, Dict, LeaseLost, Leases, Lock
 from quorum.cli import backup
 from quorum.cli.recover import recover
 from quorum.core.extensions.lineage import succeeds
-from quorum.machine.state_machine import tell_recovery
 from quorum.storage import CHUNK_BYTES
 from quorum.testing import open_cluster
 
@@ -119,7 +118,7 @@ def test_versions_leap_wherever_their_objects_are_stored():
         values: dict[str, Value[int]] = field(factory=lambda: {"a": Value()})
 
     machine = quorum.Replicated(Settings())
-    tell_recovery(machine, 100, 0)
+    machine.after_recovery(100, 0)
     assert 100 == machine.state.values["a"].version == machine.state.value.version
 
 
@@ -135,7 +134,7 @@ def test_a_recovery_hides_the_context_of_decimal():
 
     machine = quorum.Replicated(Share())
     with localcontext(prec=2):
-        tell_recovery(machine, 100, 0)
+        machine.after_recovery(100, 0)
     assert Decimal(1) / 3 == machine.state.share
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from attrs import define, field
 
-from quorum import MachineFailed, Replicated, command
+from quorum import MachineFailed, Replicated, StateMachine, command
 from quorum.objects.commands import encode
 from quorum.testing import check_machine
 
@@ -44,7 +44,7 @@ class Suspect:
 HONEST = [encode(Suspect.add, word) for word in "abcdefgh"]
 
 
-class Shared:
+class Shared(StateMachine):
     """A machine whose state is a class attribute, which no snapshot contains."""
 
     total = 0

@@ -28,6 +28,7 @@ from quorum import (
     open_server,
 )
 from quorum.testing import open_cluster
+from tests.quorum.conftest import Journal
 
 
 class Awaited(CommandMachine):
@@ -44,8 +45,14 @@ class Awaited(CommandMachine):
         """Do nothing."""
 
 
+class Labelled(Journal):
+    """A machine whose `version` means something else."""
+
+    version = "1.0"
+
+
 class Forgetful:
-    """A machine that cannot be restored."""
+    """A machine without the base class."""
 
     def apply(self, entries):
         """Do nothing."""
@@ -62,7 +69,8 @@ class Forgetful:
     [
         (Awaited, "the machine is the class Awaited: give an object"),
         (Awaited(), "Awaited.command is async, but a machine cannot wait"),
-        (Forgetful(), "Forgetful has no `restore`"),
+        (Forgetful(), "Forgetful does not inherit from quorum.StateMachine"),
+        (Labelled(), "Labelled.version is '1.0', must be at least 1"),
     ],
 )
 async def test_an_invalid_state_machine_starts_nothing(machine, words, wrap):

@@ -296,7 +296,7 @@ class Database(CommandMachine):
 
 
 class MigratesInUpgrade(Database):
-    """Does what `Versioned` allowed before there was `migrate`."""
+    """Changes its state in `upgrade`, instead of in `migrate`."""
 
     def upgrade(self, version):
         super().upgrade(version)

@@ -60,7 +60,6 @@ from quorum.core.messages import (
 from quorum.core.raft import Raft
 from quorum.machine.state_machine import (
     SnapshotData,
-    machine_version,
     restore_bytes,
     resume_version,
     switch_version,
@@ -166,7 +165,7 @@ class World:
             node.config,
             now=node.local(self.now),
             random=Random(self.random.getrandbits(64)),
-            machine_version=machine_version(node.machine),
+            machine_version=node.machine.version,
         )
         self.observer.started(node.id)
         self.trace.started(self.now, node.core.statistics(), node.disk.load().entries)
